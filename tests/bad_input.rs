@@ -67,8 +67,8 @@ fn files_that_do_not_end() {
     refused(&environment, "deep.star");
     environment.write("a.star", "load(\"b.star\", \"b\")\na = 1\n");
     environment.write("b.star", "load(\"a.star\", \"a\")\nb = 1\n");
-    let said = refused(&environment, "a.star");
-    assert!(said.contains("b.star"), "{said}");
+    let printed = refused(&environment, "a.star");
+    assert!(printed.contains("b.star"), "{printed}");
 }
 
 #[test]
@@ -93,9 +93,9 @@ fn declarations_that_contradict() {
     for (number, (service, expected)) in cases.iter().enumerate() {
         let name = format!("case-{number}.star");
         environment.write(&name, &with_service(service));
-        let said = refused(&environment, &name);
-        assert!(said.contains(expected), "{service}: {said}");
-        assert!(said.contains(&format!("{name}:")), "no place is named: {said}");
+        let printed = refused(&environment, &name);
+        assert!(printed.contains(expected), "{service}: {printed}");
+        assert!(printed.contains(&format!("{name}:")), "no place is named: {printed}");
     }
 }
 

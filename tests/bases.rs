@@ -50,8 +50,8 @@ impl Fleet {
                 .output()
                 .unwrap();
             assert!(laid_out.status.success(), "{}", String::from_utf8_lossy(&laid_out.stderr));
-            let told = String::from_utf8(laid_out.stdout).unwrap();
-            let pairs = told.lines().filter_map(|line| line.split_once('='));
+            let reported = String::from_utf8(laid_out.stdout).unwrap();
+            let pairs = reported.lines().filter_map(|line| line.split_once('='));
             let mut variables: BTreeMap<String, String> =
                 pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
             let path = format!("{}/bin:{}", root.display(), std::env::var("PATH").unwrap());

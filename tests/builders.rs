@@ -128,14 +128,14 @@ fn nodes_with_a_label_build_with_nix_with_sshd() {
         command.output().unwrap()
     };
     let output = build("role=builder");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{}", builder.log());
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{printed}\n{}", builder.log());
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let built = report["built"].as_array().unwrap();
     assert_eq!(built.len(), 2);
     for one in built {
         let path = one["path"].as_str().unwrap();
-        assert!(builder.has(path), "it was built there: {path}\n{said}\n{}", builder.log());
+        assert!(builder.has(path), "it was built there: {path}\n{printed}\n{}", builder.log());
         assert!(Path::new(path).join("bin").read_dir().unwrap().next().is_some(), "it was brought here: {path}");
     }
     assert!(builder.folder.join("log").read_dir().unwrap().next().is_some(), "its Nix has the logs");
@@ -145,12 +145,12 @@ fn nodes_with_a_label_build_with_nix_with_sshd() {
     let web = environment.path("shop/web.py");
     fs::write(&web, fs::read_to_string(&web).unwrap() + "# changed\n").unwrap();
     let output = build("role=builder");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("could not be built"), "{said}");
-    assert!(said.contains("Permission denied") || said.contains("cannot connect"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && printed.contains("could not be built"), "{printed}");
+    assert!(printed.contains("Permission denied") || printed.contains("cannot connect"), "{printed}");
     let output = build("role=none");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("no node that is ready has the label role=none"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(printed.contains("no node that is ready has the label role=none"), "{printed}");
     drop(builder);
     cluster.stop();
 }

@@ -63,8 +63,8 @@ fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
     are_restarted(&rows(&before, "web"), &rows(&after, "web"));
     assert_eq!(rows(&before, "db"), rows(&after, "db"));
 
-    let told = environment.ok(["restart", "db/0"]);
-    assert!(told.contains("db/0 is restarted"), "{told}");
+    let reported = environment.ok(["restart", "db/0"]);
+    assert!(reported.contains("db/0 is restarted"), "{reported}");
     environment.ok(["restart", "log"]);
     let last = cluster.status();
     for name in ["db", "log"] {

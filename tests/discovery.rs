@@ -83,8 +83,8 @@ fn the_names_of_services_follow_their_replicas() {
         assert_eq!(ask(*dns, "nope.icefield", Rtype::A), Some((Rcode::NXDOMAIN, BTreeSet::new())));
         assert_eq!(ask(*dns, "web.icefield", Rtype::AAAA), Some((Rcode::NOERROR, BTreeSet::new())));
     }
-    let told = std::fs::read_to_string(environment.path("0.dns")).unwrap();
-    assert!(nodes.contains(&told.trim().parse().unwrap()), "a replica is told of {told}");
+    let reported = std::fs::read_to_string(environment.path("0.dns")).unwrap();
+    assert!(nodes.contains(&reported.trim().parse().unwrap()), "a replica is told of {reported}");
 
     // SRV records have the port of each replica, and its host name.
     let status = cluster.status();

@@ -41,13 +41,13 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
     assert_eq!(unasked.code, Some(1), "{unasked:#?}");
     assert!(unasked.stderr.contains("--yes"), "{unasked:#?}");
     let down = format!("will be down until `icefield node uncordon {home}`: its volumes are on {home}");
-    let told = |what: &str, fate: &str| {
+    let reported = |what: &str, fate: &str| {
         let mut lines = unasked.stdout.lines();
         assert!(lines.any(|line| line.contains(what) && line.contains(fate)), "{what} {fate}: {unasked:#?}");
     };
-    told("db/0", &down);
-    told("log/", "a daemon's replica");
-    told("web/", &format!("moves to {other}"));
+    reported("db/0", &down);
+    reported("log/", "a daemon's replica");
+    reported("web/", &format!("moves to {other}"));
     let preview = environment.json(["node", "drain", home, "--dry-run", "--json"]);
     let rows = preview["replicas"].as_array().unwrap();
     let db = rows.iter().find(|row| row["replica"] == "db/0").unwrap();

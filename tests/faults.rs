@@ -263,8 +263,8 @@ fn servers_survive_kills_stalls_and_partitions_with_netns() {
     others.iter().for_each(|host| fleet.kill(*host));
     let refused = fleet.run(&["events", "add", "nobody agrees"]);
     assert_eq!(refused.code, Some(1), "{refused:#?}");
-    let told = fleet.run(&["status", "--stale"]);
-    assert_eq!(told.code, Some(0), "{told:#?}");
+    let reported = fleet.run(&["status", "--stale"]);
+    assert_eq!(reported.code, Some(0), "{reported:#?}");
     others.iter().for_each(|host| fleet.server(*host, &[]));
     fleet.write(3);
     fleet.check_notes();

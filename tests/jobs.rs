@@ -60,8 +60,8 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     // A second apply does not run the job again, but a request does.
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     assert_eq!(starts(&starts_file), 1);
-    let said = environment.ok(["job", "run", "move"]);
-    assert!(said.ends_with("run 2 succeeded\n"), "{said}");
+    let printed = environment.ok(["job", "run", "move"]);
+    assert!(printed.ends_with("run 2 succeeded\n"), "{printed}");
     assert_eq!(starts(&starts_file), 2);
     let history = environment.ok(["job", "history", "move"]);
     assert!(history.contains("asked") && history.contains("declared"), "{history}");
@@ -189,16 +189,16 @@ job("count", namespace = "team", uses = ["db"], cpu = "10m", memory = "16MiB",
     for run in 2..5 {
         environment.ok(["job", "run", "count"]);
         let index = run - 1;
-        let said = format!("{run}\ndb.test.icefield winter {index}\nwinter 5432\n");
-        assert_eq!(environment.ok(["logs", "count"]), said);
+        let printed = format!("{run}\ndb.test.icefield winter {index}\nwinter 5432\n");
+        assert_eq!(environment.ok(["logs", "count"]), printed);
     }
     // A secret with the same name in another namespace is a different secret.
     let value = environment.write("value", "summer");
     let set =
         |more: &[&str]| environment.ok(["secret", "set", "key", "--file", value.to_str().unwrap()].iter().chain(more));
     assert!(!set(&[]).contains("taken up"), "nothing of no namespace has it");
-    let said = set(&["--namespace", "team"]);
-    assert!(said.ends_with("; not before the next apply by team/count\n"), "{said}");
+    let printed = set(&["--namespace", "team"]);
+    assert!(printed.ends_with("; not before the next apply by team/count\n"), "{printed}");
     let list = environment.json(["secret", "list", "--json"]);
     let names: Vec<&Value> = list["secrets"].as_array().unwrap().iter().map(|secret| &secret["namespace"]).collect();
     assert_eq!(names, [&Value::Null, &"team".into()], "{list}");

@@ -161,9 +161,13 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
     wait_for("the status tells of it", || {
         note(&cluster).contains("log sink central refused 1 line (400 Bad Request: it is bad)")
     });
-    let told = events(&cluster);
-    assert_eq!(told.iter().filter(|message| message.starts_with("gets nothing from n1: ")).count(), 1, "{told:?}");
-    assert!(told.contains(&"refuses lines of n1: 400 Bad Request: it is bad".to_owned()), "{told:?}");
+    let reported = events(&cluster);
+    assert_eq!(
+        reported.iter().filter(|message| message.starts_with("gets nothing from n1: ")).count(),
+        1,
+        "{reported:?}"
+    );
+    assert!(reported.contains(&"refuses lines of n1: 400 Bad Request: it is bad".to_owned()), "{reported:?}");
 
     // The end of what a removed service has written is sent as well, and nothing of it stays.
     write(&cluster, 400..410);

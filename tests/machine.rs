@@ -156,9 +156,9 @@ fn a_machines_systemd_runs_services_with_users_of_their_own_with_nix_with_system
     let agent = AGENT.replace("SCRIPT", script.to_str().unwrap()).replace("LOG", log.to_str().unwrap());
     fs::write(at("units/agent.service"), agent).unwrap();
     let machine = Machine::start(manager, &at("units"), "agent.service");
-    let told = || fs::read_to_string(&log).unwrap_or_default();
+    let reported = || fs::read_to_string(&log).unwrap_or_default();
     let healthy = |status: &Value| all_healthy(status) && replicas(status).len() == 3;
-    wait_for(&format!("the agent to come up: {}", told()), || machine.property("agent.service", "MainPID") != "0");
+    wait_for(&format!("the agent to come up: {}", reported()), || machine.property("agent.service", "MainPID") != "0");
     let status = cluster.until("all is healthy", &["status", "--json"], healthy);
 
     // The dynamic user exists as long as its services run, and owns their files.

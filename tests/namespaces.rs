@@ -36,8 +36,8 @@ fn services_of_two_namespaces_share_their_names() {
     for team in ["shop", "bank"] {
         assert_eq!(environment.ok(["logs", &format!("{team}/db")]).trim(), format!("db of {team}"));
         // The variable, the file and DNS all lead to the "db" of the own namespace.
-        let told = environment.ok(["logs", &format!("{team}/web/0")]);
-        let (host, folder) = told.trim().split_once('\n').unwrap();
+        let reported = environment.ok(["logs", &format!("{team}/web/0")]);
+        let (host, folder) = reported.trim().split_once('\n').unwrap();
         assert_eq!(host, format!("db.{team}.prod.icefield"));
         let port = &service(&status, &format!("{team}/db"))["replicas"][0]["ports"]["sql"];
         let endpoints: Value = serde_json::from_str(&fs::read_to_string(format!("{folder}/db.json")).unwrap()).unwrap();

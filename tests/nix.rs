@@ -186,8 +186,8 @@ fn dev_builds_serves_and_goes_back_with_nix() {
     let log = shop.environment.path("home");
     cluster.until("dev has said so", |_| {
         let logs = walk(&log).into_iter().filter(|path| path.ends_with("dev.log"));
-        let said: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
-        said.contains("no-such-thing.py") && said.contains("the cluster stays as it was")
+        let printed: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
+        printed.contains("no-such-thing.py") && printed.contains("the cluster stays as it was")
     });
     assert_eq!(pid(&changed, "web"), pid(&cluster.status(), "web"));
 
@@ -307,10 +307,10 @@ fn configurations_of_a_flake_become_nodes_with_nix() {
     let import = || environment.run(["import", folder, "--out", out, "--cpu", "2"]);
 
     let outcome = import();
-    let said = outcome.stderr;
-    assert_eq!(outcome.code, Some(1), "{said}");
-    assert!(said.contains("1 of 3 configurations could not be evaluated; they are left out"), "{said}");
-    assert!(said.contains("there is no such option"), "{said}");
+    let printed = outcome.stderr;
+    assert_eq!(outcome.code, Some(1), "{printed}");
+    assert!(printed.contains("1 of 3 configurations could not be evaluated; they are left out"), "{printed}");
+    assert!(printed.contains("there is no such option"), "{printed}");
     let text = fs::read_to_string(&file).unwrap();
     assert!(text.contains("# \"broken\" is left out"), "{text}");
     assert!(text.contains("base(\"web\", flake = \"./infra#web\")"), "{text}");

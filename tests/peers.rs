@@ -172,8 +172,8 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone_with_nix() {
     assert_eq!(fetch(&peer, &asked, None).0, 200);
     let nobody = Keyring::new(icefield_client::KeyringContent { credential: None, ..held });
     let unknown = nobody.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));
-    let (status, said) = fetch(&unknown, &asked, None);
-    assert_eq!(status, 0, "{said}");
+    let (status, printed) = fetch(&unknown, &asked, None);
+    assert_eq!(status, 0, "{printed}");
 
     // Damaged paths of other nodes are skipped, so one good copy is enough.
     for node in 1..=3 {

@@ -74,8 +74,8 @@ fn rebalancing_spreads_what_a_new_node_could_take() {
     let unasked = environment.run(["rebalance", "--seconds", "1"]);
     assert_eq!(unasked.code, Some(1));
     assert!(unasked.stderr.contains("--yes"), "{unasked:#?}");
-    let told = environment.ok(["rebalance", "--seconds", "1", "--yes"]);
-    assert!(told.contains("less") && told.contains("rebalance done: 2 moves"), "{told}");
+    let reported = environment.ok(["rebalance", "--seconds", "1", "--yes"]);
+    assert!(reported.contains("less") && reported.contains("rebalance done: 2 moves"), "{reported}");
     let status = cluster.status();
     assert!(crowded(&status) == 2 && all_healthy(&status), "{status:#}");
     let again = environment.ok(["rebalance", "--seconds", "1", "--yes"]);

@@ -93,9 +93,9 @@ fn everything_ends_with_the_client_and_with_the_replica(environment: &TestEnviro
     environment.ok(["restart", "web/0"]);
     wait_for("the end of the command after its replica", || running("1000.17") == 0);
     assert_eq!(client.wait().unwrap().code(), Some(137));
-    let mut told = String::new();
-    client.stderr.take().unwrap().read_to_string(&mut told).unwrap();
-    assert_eq!(told, "web/0 has ended, and the command with it\n");
+    let mut reported = String::new();
+    client.stderr.take().unwrap().read_to_string(&mut reported).unwrap();
+    assert_eq!(reported, "web/0 has ended, and the command with it\n");
 }
 
 /// Returns the two sides of a new terminal.
@@ -166,8 +166,8 @@ fn files_and_connections_reach_replicas() {
     environment.write("site/deep/page.html", "deep");
     environment.ok(["cp", "site/index.html", "web/0:"]);
     environment.ok(["cp", "site", "web/0:pages"]);
-    let told = environment.ok(["cp", "web/0:pages", "back"]);
-    assert_eq!(told, "2 files copied, 10B in all\n");
+    let reported = environment.ok(["cp", "web/0:pages", "back"]);
+    assert_eq!(reported, "2 files copied, 10B in all\n");
     assert_eq!(fs::read_to_string(environment.path("back/deep/page.html")).unwrap(), "deep");
     let absent = environment.run(["cp", "web/0:absent", "."]);
     assert!(absent.code == Some(1) && absent.stderr.contains("absent: No such file"), "{absent:#?}");

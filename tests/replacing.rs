@@ -134,7 +134,7 @@ fn a_leader_that_is_started_at_another_address_is_taken_back() {
     // The log reports a server that is down only once.
     std::thread::sleep(Duration::from_secs(5));
     let log = cluster.read_log(&leader(&cluster));
-    let told = log.lines().filter(|line| line.contains(&format!("server {other} at"))).count();
-    assert_eq!(told, 1, "{log}");
+    let reported = log.lines().filter(|line| line.contains(&format!("server {other} at"))).count();
+    assert_eq!(reported, 1, "{log}");
     assert!(!log.contains('\u{1b}'), "a file has no colours: {log}");
 }

@@ -293,9 +293,9 @@ fn who_stops_following_leaves_the_rollout_at_work_with_python() {
     cluster.until("it is on its way", |status| rollout(status)["state"] == "progressing");
     assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
     let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(130), "{said}");
-    assert!(said.contains("`icefield rollout status`"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(130), "{printed}");
+    assert!(printed.contains("`icefield rollout status`"), "{printed}");
     cluster.until("it is done", |status| rollout(status)["state"] == "done" && all_healthy(status));
     assert_eq!(answers(&cluster), ["v2"]);
     cluster.stop();

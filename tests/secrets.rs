@@ -64,7 +64,7 @@ fn set(cluster: &SecureCluster, arguments: &[&str], value: &str) -> Outcome {
 }
 
 /// Returns the beginning of a value's hash, as the services print it.
-fn told(value: &str) -> String {
+fn short_hash(value: &str) -> String {
     let mut child =
         std::process::Command::new("sha256sum").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(value.as_bytes()).unwrap();
@@ -204,7 +204,8 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let status = cluster.until("all is healthy", &["status", "--json"], all_healthy);
     assert!(common::replicas(&status).iter().all(|replica| replica["message"].is_null()), "{status:#}");
     for replica in ["web/0", "web/1"] {
-        let words: Vec<String> = ["variable", "file", "template"].map(|kind| format!("{kind} {}", told(FIRST))).into();
+        let words: Vec<String> =
+            ["variable", "file", "template"].map(|kind| format!("{kind} {}", short_hash(FIRST))).into();
         wait_for("the programs' words", || has_log(&cluster, replica, &words));
     }
 
@@ -223,7 +224,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let answer = set(&cluster, &["db-password"], SECOND);
     assert!(answer.stdout.contains("taken up by web"), "{answer:#?}");
     for replica in ["web/0", "web/1"] {
-        wait_for("the new value", || has_log(&cluster, replica, &[format!("variable {}", told(SECOND))]));
+        wait_for("the new value", || has_log(&cluster, replica, &[format!("variable {}", short_hash(SECOND))]));
     }
     cluster.until("the rollout is done", &["status", "--json"], |status| {
         status["services"][1]["rollout"]["state"] == "done" && all_healthy(status)
@@ -354,7 +355,7 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
     let is_told =
-        |cluster: &SecureCluster, value: &str| has_log(cluster, "web/0", &[format!("variable {}", told(value))]);
+        |cluster: &SecureCluster, value: &str| has_log(cluster, "web/0", &[format!("variable {}", short_hash(value))]);
     wait_for("the first value", || is_told(&cluster, FIRST));
 
     // Secrets are now encrypted with a new key, which the removed server does not have.

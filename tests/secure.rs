@@ -73,9 +73,9 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     // An agent with an identity refuses plain HTTP, because anybody could then give it orders.
     let data = cluster.data("n1");
     let plain = ["agent", "--node", "n1", "--address", "127.77.0.9", "--data", data.to_str().unwrap(), "--server"];
-    let told = |url| cluster.environment.run([&plain[..], &[url]].concat());
-    refused(&told("http://127.0.0.1:7700"), "has an identity, and never speaks plain HTTP");
-    refused(&told("http://10.9.9.9:7700"), "write https://10.9.9.9:7700");
+    let reported = |url| cluster.environment.run([&plain[..], &[url]].concat());
+    refused(&reported("http://127.0.0.1:7700"), "has an identity, and never speaks plain HTTP");
+    refused(&reported("http://10.9.9.9:7700"), "write https://10.9.9.9:7700");
     let id = taken.split('.').nth(1).unwrap();
     cluster.environment.ok(["join-token", "revoke", id]);
     let listed = cluster.environment.ok(["join-token", "list"]);

@@ -96,6 +96,9 @@ fn a_machine_that_shuts_down_is_not_waited_for() {
     until_it_is(&cluster, "ready");
     cluster.terminate("n1");
     until_it_is(&cluster, "lost");
-    let told = events(&cluster, "node n1");
-    assert!(told.iter().any(|event| event == "lost: its agent has ended, and its replicas with it"), "{told:#?}");
+    let reported = events(&cluster, "node n1");
+    assert!(
+        reported.iter().any(|event| event == "lost: its agent has ended, and its replicas with it"),
+        "{reported:#?}"
+    );
 }

@@ -48,7 +48,9 @@ fn bad_handshakes_harm_nobody() {
         let Ok(mut stream) = TcpStream::connect(&address) else { panic!("not connected at {turn}") };
         stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         match turn % 6 {
-            0 => drop(stream.write_all(&[0; 64])),
+            0 => {
+                let _ = stream.write_all(&[0; 64]);
+            }
             // The length in this TLS record is larger than the data that follows.
             1 => {
                 drop(stream.write_all(&[22, 3, 1, 255, 255, 1, 0, 0]));

@@ -98,8 +98,8 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space_as_root() {
     assert!(on.len() == 3 && !on.contains(&"n2".to_owned()), "{on:?}");
 
     cluster.until("the disk is known to be full", &["status", "--json"], |status| has(status, "node/n2", "full-disk"));
-    let told = cluster.environment.ok(["status"]);
-    assert!(told.contains("! node n2 has a full disk") && told.contains("2/3 nodes ready"), "{told}");
+    let reported = cluster.environment.ok(["status"]);
+    assert!(reported.contains("! node n2 has a full disk") && reported.contains("2/3 nodes ready"), "{reported}");
     let listed = cluster.environment.ok(["node", "list"]);
     assert!(listed.lines().any(|line| line.starts_with("n2") && line.contains("disk full")), "{listed}");
 
@@ -131,8 +131,8 @@ fn a_silent_server_and_one_with_a_full_disk_are_named_as_root() {
 
     cluster.kill("s3");
     cluster.until("its silence is told of", &["status", "--json"], |status| has(status, "server/s3", "silent"));
-    let told = cluster.environment.ok(["status"]);
-    assert!(told.contains("! server s3 has not answered since"), "{told}");
+    let reported = cluster.environment.ok(["status"]);
+    assert!(reported.contains("! server s3 has not answered since"), "{reported}");
     std::thread::sleep(Duration::from_secs(3));
     let log = cluster.read_log("s1");
     assert!(log.lines().filter(|line| line.contains("s3")).count() < 10 && !log.contains('\u{1b}'), "{log}");

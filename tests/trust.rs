@@ -253,8 +253,8 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     wait_for_node(&cluster, "n1", &url);
     let vera = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
     let backup = cluster.environment.path("backup");
-    let told = cluster.environment.ok(["backup", backup.to_str().unwrap()]);
-    assert!(told.contains("--key-out"), "{told}");
+    let reported = cluster.environment.ok(["backup", backup.to_str().unwrap()]);
+    assert!(reported.contains("--key-out"), "{reported}");
     cluster.kill("n1");
     cluster.kill("s1");
 

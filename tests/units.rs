@@ -169,8 +169,8 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs_with_nix_with_systemd() {
             assert_eq!(systemd.property(unit, "NeedDaemonReload"), "no", "{unit}");
         }
     }
-    let said = environment.ok(["logs", "db/0"]);
-    assert!(said.contains("listening on "), "{said}");
+    let printed = environment.ok(["logs", "db/0"]);
+    assert!(printed.contains("listening on "), "{printed}");
     cluster.stop();
     assert!(systemd.units().is_empty(), "{:?}", systemd.units());
 }

@@ -43,8 +43,8 @@ fn a_database_runs_on_its_volume_with_postgres() {
     // A user that the node does not allow is refused with a hint, and the database continues to run.
     cluster.environment.write("icefield.star", &FILE.replace("service(\"db\",", "service(\"db\", user = \"root\","));
     let plan = cluster.environment.run(["plan", file.to_str().unwrap()]);
-    let told = "start the agent of n1 with --allow-user root";
-    assert!(plan.stdout.contains(told) || plan.stderr.contains(told), "{plan:#?}");
+    let reported = "start the agent of n1 with --allow-user root";
+    assert!(plan.stdout.contains(reported) || plan.stderr.contains(reported), "{plan:#?}");
 }
 
 #[test]

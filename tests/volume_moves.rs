@@ -127,10 +127,10 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     assert!(refused.code == Some(1) && refused.stderr.contains("cannot run on"), "{refused:#?}");
     shop.ok(&["node", "uncordon", other]);
 
-    let told = shop.ok(&["volume", "move", "db/0", other, "--yes"]);
+    let reported = shop.ok(&["volume", "move", "db/0", other, "--yes"]);
     assert!(
-        told.contains(&format!("the volumes of db/0 are on {other}")) && told.contains("it was down for"),
-        "{told}"
+        reported.contains(&format!("the volumes of db/0 are on {other}")) && reported.contains("it was down for"),
+        "{reported}"
     );
     let (node, moved) = shop.home("db");
     assert_eq!(node, other);

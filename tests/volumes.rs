@@ -69,8 +69,8 @@ fn a_service_that_was_away_finds_its_data() {
     let home = shop.home();
     assert_eq!(shop.starts(&home), 1);
     let plan = shop.cluster.environment.run(["plan", "rest.star"]).stdout;
-    let told = format!("volume db/0  its data stays on {home}: declared no more");
-    assert!(plan.contains(&told), "{plan}");
+    let reported = format!("volume db/0  its data stays on {home}: declared no more");
+    assert!(plan.contains(&reported), "{plan}");
     shop.ok(&["apply", "rest.star", "--yes"]);
     shop.until_gone();
     let list = shop.ok(&["volume", "list"]);

@@ -97,7 +97,7 @@ fn what_cannot_become_healthy_is_named() {
     let outcome = environment.run(["dev".as_ref(), file.as_os_str(), "--detach".as_ref(), "--timeout=4s".as_ref()]);
     assert!(matches!(outcome.code, Some(3 | 4)), "it has failed, or not ended yet: {outcome:#?}");
     assert!(outcome.stderr.contains("no-such-program\u{fffd}[2J"), "{outcome:#?}");
-    let told = environment.ok(["status"]);
-    assert!(told.contains("no-such-program\u{fffd}[2J") && !told.contains('\u{1b}'), "{told:?}");
+    let reported = environment.ok(["status"]);
+    assert!(reported.contains("no-such-program\u{fffd}[2J") && !reported.contains('\u{1b}'), "{reported:?}");
     environment.ok(["dev", "--stop"]);
 }

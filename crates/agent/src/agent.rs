@@ -65,7 +65,8 @@ impl Agent {
         }
         let listener = bind(&home, config.listen).await?;
         let api = listener.local_addr().map_err(|source| AgentError::Listen { address: config.listen, source })?;
-        let (mut dns, mut discovery) = (None, None);
+        let mut dns = None;
+        let mut discovery = None;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {
             let found = Discovery::open(&home, config.timings.clone());
             free_address(&home, address, SocketType::DGRAM).await;

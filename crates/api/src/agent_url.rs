@@ -67,7 +67,9 @@ impl FromStr for AgentUrl {
 
 impl fmt::Display for AgentUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (scheme, host, port) = (if self.secure { "https" } else { "http" }, &self.host, self.port);
+        let scheme = if self.secure { "https" } else { "http" };
+        let host = &self.host;
+        let port = self.port;
         match host.contains(':') {
             true => write!(f, "{scheme}://[{host}]:{port}"),
             false => write!(f, "{scheme}://{host}:{port}"),

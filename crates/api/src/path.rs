@@ -10,7 +10,8 @@ impl Operation {
     /// Returns the number of parameters.
     pub const fn parameters(&self) -> usize {
         let path = self.path.as_bytes();
-        let (mut count, mut at) = (0, 0);
+        let mut count = 0;
+        let mut at = 0;
         while at < path.len() {
             if path[at] == b'{' {
                 count += 1;

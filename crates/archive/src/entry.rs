@@ -26,7 +26,8 @@ impl<'a, R: Read> EntryReader<'a, R> {
 
     /// Returns the next entry; `None` at the end.
     pub(crate) fn next(&mut self) -> io::Result<Option<Item<'a, R>>> {
-        let (mut path, mut link) = (None, None);
+        let mut path = None;
+        let mut link = None;
         for entry in &mut self.entries {
             let mut entry = entry?;
             match entry.header().entry_type() {

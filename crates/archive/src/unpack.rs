@@ -201,7 +201,8 @@ fn write_file<R: Read>(folder: &OwnedFd, name: &[u8], item: &mut Item<'_, R>) ->
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let create = |temporary: &str| openat(folder, temporary, flags, Mode::from_raw_mode(0o600));
     let (file, temporary) = with_new_name(create)?;
-    let (attributes, size) = (Attributes::of(item), item.content.header().entry_size()?);
+    let attributes = Attributes::of(item);
+    let size = item.content.header().entry_size()?;
     let mut file = File::from(file);
     let written = io::copy(&mut item.content, &mut file).and_then(|copied| match copied == size {
         true => attributes.apply(&file.as_fd().try_clone_to_owned()?),

@@ -32,14 +32,14 @@ const GOAL: f64 = 50_000.0;
 #[derive(Debug, Serialize)]
 pub(crate) struct Dns {
     name: &'static str,
-    load: Load,
+    load: DnsLoad,
     change: Change,
     machine: Machine,
 }
 
 /// The load test: questions for addresses over UDP, sent from one core to a server on another core.
 #[derive(Debug, Serialize)]
-struct Load {
+struct DnsLoad {
     services: u32,
     replicas: u32,
     answers: u64,
@@ -69,7 +69,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, runs: usize) -> Resul
     Ok(Dns { name: "dns", load, change, machine: Machine::this() })
 }
 
-fn load(length: Duration) -> Result<Load, Failure> {
+fn load(length: Duration) -> Result<DnsLoad, Failure> {
     let mut zone = Zone::new();
     zone.set_cluster(&Name::new("shop")?);
     for service in 0..SERVICES {
@@ -87,7 +87,8 @@ fn load(length: Duration) -> Result<Load, Failure> {
     pin(1)?;
     let questions: Result<Vec<Vec<u8>>, Failure> =
         (0..SERVICES).map(|service| question(&format!("service-{service}.shop.icefield"))).collect();
-    let (questions, mut random) = (questions?, Random::new(1));
+    let questions = questions?;
+    let mut random = Random::new(1);
     let socket = UdpSocket::bind(("127.0.0.1", 0))?;
     socket.connect(server.address())?;
     socket.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -95,8 +96,11 @@ fn load(length: Duration) -> Result<Load, Failure> {
     // The server's thread surely exists, and can be measured, once it has answered a question.
     socket.send(&questions[0])?;
     socket.recv(&mut answer)?;
-    let (mut answers, mut lost, mut under_way) = (0_u64, 0_u64, 0_usize);
-    let (began, before) = (Instant::now(), processor_time()?);
+    let mut answers = 0_u64;
+    let mut lost = 0_u64;
+    let mut under_way = 0_usize;
+    let began = Instant::now();
+    let before = processor_time()?;
     while began.elapsed() < length {
         while under_way < WINDOW {
             socket.send(random.one_of(&questions[..]).as_slice())?;
@@ -115,10 +119,11 @@ fn load(length: Duration) -> Result<Load, Failure> {
             Err(_) => lost += u64::try_from(std::mem::take(&mut under_way))?,
         }
     }
-    let (by_clock, by_core) = (began.elapsed(), processor_time()?.saturating_sub(before));
+    let by_clock = began.elapsed();
+    let by_core = processor_time()?.saturating_sub(before);
     let answers_per_second = answers as f64 / by_clock.as_secs_f64();
     let answers_per_core_second = answers as f64 / by_core.as_secs_f64();
-    Ok(Load {
+    Ok(DnsLoad {
         services: SERVICES,
         replicas: REPLICAS,
         answers,

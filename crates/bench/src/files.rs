@@ -62,11 +62,13 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, folder: &
     let agents = agents(common, nodes, &urls, (home.path(), &servers.token_file()))?;
     until(&servers, |status| status.nodes.iter().all(|node| node.state == icefield_api::NodeState::Ready)).await?;
     let sent = || proxies.iter().map(|(_, sent)| sent.load(Ordering::SeqCst)).sum::<u64>();
-    let (before, began) = (sent(), Instant::now());
+    let before = sent();
+    let began = Instant::now();
     // All agents and servers share the processors of one machine, so an answer may take long.
     servers.client.clone().retry_for(PATIENCE).apply(&request).await?;
     until(&servers, |status| !status.services.is_empty() && all_healthy(status)).await?;
-    let (sent_bytes, seconds) = (sent() - before, began.elapsed().as_secs_f64());
+    let sent_bytes = sent() - before;
+    let seconds = began.elapsed().as_secs_f64();
     drop(agents);
     let times = sent_bytes as f64 / package_bytes as f64;
     Ok(Shipping {

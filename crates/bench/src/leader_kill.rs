@@ -25,8 +25,10 @@ pub(crate) struct LeaderKill {
 pub(crate) async fn measure(common: &Common, runs: usize) -> Result<LeaderKill, Failure> {
     let cluster = DevCluster::start(common, "hello")?;
     let spec = cluster.client.spec().await?.ok_or("no spec is in force")?;
-    let mut writer = Writer { client: cluster.client.clone(), spec, number: 0 };
-    let (mut times, mut acknowledged_writes, mut lost_writes) = (Vec::new(), 0, 0);
+    let mut writer = LabelWriter { client: cluster.client.clone(), spec, number: 0 };
+    let mut times = Vec::new();
+    let mut acknowledged_writes = 0;
+    let mut lost_writes = 0;
     for _ in 0..runs {
         let led = |status: &Status| status.leader.is_some() && status.servers.len() == 3;
         let leader = cluster.until(led).await?.leader.ok_or("there is no leader")?;
@@ -69,13 +71,13 @@ async fn all_servers_run(cluster: &DevCluster) -> Result<(), Failure> {
 }
 
 /// Commits writes one after the other. Each changes a label of the nodes, which restarts no replica.
-struct Writer {
+struct LabelWriter {
     client: Client,
     spec: Spec,
     number: u64,
 }
 
-impl Writer {
+impl LabelWriter {
     /// Repeats a write until it is acknowledged, and returns the revision of its spec.
     async fn write(&mut self) -> Result<Revision, Failure> {
         self.number += 1;

@@ -42,7 +42,7 @@ pub(crate) struct Logs {
 
 /// The options of a program that writes many lines.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Writer {
+pub(crate) struct WriterArguments {
     /// Bytes per second
     #[arg(long)]
     rate: u64,
@@ -57,7 +57,8 @@ const LINE: u64 = 100;
 /// Measures `replicas` replicas that write `rate` million bytes a second together.
 pub(crate) async fn measure(common: &Common, replicas: u32, rate: u64, seconds: u64) -> Result<Logs, Failure> {
     let home = tempfile::tempdir()?;
-    let (own, each) = (std::env::current_exe()?, rate * 1_000_000 / u64::from(replicas));
+    let own = std::env::current_exe()?;
+    let each = rate * 1_000_000 / u64::from(replicas);
     let file = home.path().join("icefield.star");
     fs::write(
         &file,
@@ -74,7 +75,9 @@ service("web", replicas = {replicas}, cpu = "10m", memory = "16MiB",
     let cluster = DevCluster::of(common, &file)?;
     cluster.until(all_healthy).await?;
     let service: ServiceName = "web".parse()?;
-    let (mut slowest, mut lost_lines, mut kept_lines) = (Duration::ZERO, 0, 0);
+    let mut slowest = Duration::ZERO;
+    let mut lost_lines = 0;
+    let mut kept_lines = 0;
     for index in 0..replicas {
         // The last line has the time that it took.
         let took = loop {
@@ -163,7 +166,7 @@ fn peak_mib(process: &Path) -> Result<f64, Failure> {
 }
 
 /// Writes numbered lines at a given rate, and then the time that it took. If the pipe is full, it waits.
-pub(crate) fn write(writer: Writer) -> Result<(), Failure> {
+pub(crate) fn write(writer: WriterArguments) -> Result<(), Failure> {
     /// The number of lines that are written at once.
     const BATCH: u64 = 200;
     let filler = "x".repeat(LINE as usize - 14);

@@ -119,7 +119,7 @@ enum Figure {
         folder: PathBuf,
     },
     #[command(hide = true)]
-    LogWriter(logs::Writer),
+    LogWriter(logs::WriterArguments),
     /// Time from the leader's death to the next committed write, with no acknowledged write lost: goal p99 1 s
     LeaderKill {
         /// Number of kills
@@ -166,7 +166,7 @@ enum Figure {
     },
     /// 5,000 simulated agents and 50,000 replicas on three servers: goals 20,000 committed placements per second, and
     /// at most a quarter of a core and 512 MiB for each server once nothing changes
-    Scale(scale::Arguments),
+    Scale(scale::ScaleArguments),
     /// Time to evaluate and place examples/fleet and write it as Nix files: goal 2 s
     Compile {
         /// Number of runs
@@ -253,13 +253,13 @@ enum Figure {
     },
     /// The placement engine alone, with the workloads of Kubernetes' scheduler_perf; without --shape, 10,000 nodes and
     /// 1,000,000 replicas, followed by small changes
-    Placement(placement::Arguments),
+    Placement(placement::PlacementArguments),
     /// Better assignments for an instance of ROADEF/EURO 2012, Google's machine reassignment problem
     Roadef(roadef::Roadef),
     /// A day of operations on three servers and five nodes, each a machine of its own, while clients call all the time:
     /// goal only calls to machines that break down fail, nothing is lost, and the cluster is as declared after each
     /// operation; exit code 1 otherwise. Needs root and `ip`
-    Day(day::Arguments),
+    Day(day::DayArguments),
     #[command(hide = true)]
     DayProgram(day::Program),
     /// The whole control plane under simulated faults, one run for each seed: goal no invariant broken in 100,000 runs

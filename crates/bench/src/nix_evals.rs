@@ -74,7 +74,8 @@ struct Workspace {
 }
 
 pub(crate) async fn measure(common: &Common, nodes: u32, sample: u32) -> Result<NixEvals, Failure> {
-    let said = Command::new("nix").arg("--version").output().map_err(|error| format!("nix cannot be run: {error}"))?;
+    let printed =
+        Command::new("nix").arg("--version").output().map_err(|error| format!("nix cannot be run: {error}"))?;
     let workspace = Workspace::new(binary(common)?)?;
     workspace.write("icefield.star", &declaration(&[nodes / 3, nodes / 3, nodes - nodes / 3 * 2]))?;
     let (seconds, evaluations) = workspace.build()?;
@@ -85,7 +86,7 @@ pub(crate) async fn measure(common: &Common, nodes: u32, sample: u32) -> Result<
     let evaluations_of_a_failover = workspace.fail_over(common).await?;
     let goal = SERVICES + POOLS;
     Ok(NixEvals {
-        nix: String::from_utf8_lossy(&said.stdout).trim().to_owned(),
+        nix: String::from_utf8_lossy(&printed.stdout).trim().to_owned(),
         nodes,
         services: SERVICES,
         pools: POOLS,
@@ -169,7 +170,8 @@ impl Workspace {
 
     /// Builds everything. Returns the time in seconds, and the number of evaluations.
     fn build(&self) -> Result<(f64, usize), Failure> {
-        let (before, began) = (self.evaluations(), Instant::now());
+        let before = self.evaluations();
+        let began = Instant::now();
         let output = Command::new(&self.binary)
             .args(["build", "--json"])
             .arg(self.folder.path().join("icefield.star"))

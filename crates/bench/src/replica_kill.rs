@@ -14,7 +14,8 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<Times, Failu
         let status = cluster.until(all_healthy).await?;
         let service = &status.services[0];
         let replica = &service.replicas[run % service.replicas.len()];
-        let (index, before) = (replica.index, replica.pid.ok_or("a healthy replica has a process")?);
+        let index = replica.index;
+        let before = replica.pid.ok_or("a healthy replica has a process")?;
         let again = |status: &Status| {
             let replica = status.services[0].replicas.iter().find(|replica| replica.index == index);
             replica.is_some_and(|replica| replica.state == ReplicaState::Healthy && replica.pid != Some(before))

@@ -41,7 +41,7 @@ pub(crate) struct Roadef {
 
 /// The result of the search.
 #[derive(Debug, Serialize)]
-pub(crate) struct Outcome {
+pub(crate) struct SearchResult {
     name: &'static str,
     /// The name of the instance's file.
     instance: String,
@@ -65,7 +65,7 @@ pub(crate) struct Outcome {
 }
 
 /// Searches for a better assignment, checks it and writes it.
-pub(crate) fn measure(roadef: &Roadef) -> Result<Outcome, Failure> {
+pub(crate) fn measure(roadef: &Roadef) -> Result<SearchResult, Failure> {
     let began = Instant::now();
     if !(roadef.seconds.is_finite() && roadef.seconds > 0.0) {
         return Err(format!("--seconds is {}; give a number above 0", roadef.seconds).into());
@@ -94,7 +94,7 @@ pub(crate) fn measure(roadef: &Roadef) -> Result<Outcome, Failure> {
         return Err(format!("the engine says that it costs {}, the checker {cost}", improved.after.0).into());
     }
     write(&roadef.out, &layout)?;
-    Ok(Outcome {
+    Ok(SearchResult {
         name: "roadef",
         instance: roadef.model.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
         machines: instance.machines.len(),

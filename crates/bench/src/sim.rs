@@ -26,7 +26,7 @@ pub(crate) struct Sim {
 
 /// The results of all seeds together.
 #[derive(Debug, Serialize)]
-pub(crate) struct Figure {
+pub(crate) struct SimResults {
     name: &'static str,
     measures: &'static str,
     seeds: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Figure {
 
 /// Runs the seeds. Prints each failed seed at once, with the events before the failure and the command that repeats the
 /// run.
-pub(crate) fn measure(sim: &Sim) -> Result<Figure, Failure> {
+pub(crate) fn measure(sim: &Sim) -> Result<SimResults, Failure> {
     /// The number of seeds that run before failures are printed.
     const BATCH: u64 = 1_000;
     let Sim { seeds, from, .. } = *sim;
@@ -65,7 +65,7 @@ pub(crate) fn measure(sim: &Sim) -> Result<Figure, Failure> {
         }
         all.merge(batch);
     }
-    Ok(Figure {
+    Ok(SimResults {
         name: "sim",
         measures: "runs of the whole control plane under simulated faults, each from its seed",
         seeds: all.seeds,
@@ -83,7 +83,7 @@ pub(crate) fn measure(sim: &Sim) -> Result<Figure, Failure> {
     })
 }
 
-impl Figure {
+impl SimResults {
     /// Returns an error if a seed failed.
     pub(crate) fn verdict(&self) -> Result<(), Failure> {
         match self.failures.len() {

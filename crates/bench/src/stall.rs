@@ -56,7 +56,8 @@ pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<S
     for _ in 0..runs {
         cluster.until(is_well).await?;
         tokio::time::sleep(Duration::from_millis(random.below(500) as u64)).await;
-        let (servers, agents) = (pids(&cluster, "servers")?, pids(&cluster, "nodes")?);
+        let servers = pids(&cluster, "servers")?;
+        let agents = pids(&cluster, "nodes")?;
         let mut stopped: Vec<(u64, Pid)> = Vec::new();
         for (pids, count) in [(servers, &mut stall.stopped_servers), (agents, &mut stall.stopped_agents)] {
             let chosen: Vec<_> = pids.into_iter().filter(|_| random.below(2) == 0).collect();

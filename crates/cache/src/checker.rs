@@ -33,14 +33,16 @@ impl FileHashes {
         let file_hash = info.file_hash.unwrap_or(self.file_hash);
         let file_size = info.file_size.unwrap_or(self.file_size);
         if (self.nar_hash, self.nar_size) != (info.nar_hash, info.nar_size) {
-            let (has, says) = ((self.nar_hash, self.nar_size), (info.nar_hash, info.nar_size));
+            let has = (self.nar_hash, self.nar_size);
+            let says = (info.nar_hash, info.nar_size);
             return Some(format!(
                 "the NAR has {} bytes with the hash {}, not {} with {}",
                 has.1, has.0, says.1, says.0
             ));
         }
         if (self.file_hash, self.file_size) != (file_hash, file_size) {
-            let (size, hash) = (self.file_size, self.file_hash);
+            let size = self.file_size;
+            let hash = self.file_hash;
             return Some(format!("the file has {size} bytes with the hash {hash}, not {file_size} with {file_hash}"));
         }
         None
@@ -176,7 +178,8 @@ impl Checker {
         if let Some(listing) = plain.listing {
             listing.finish()?.flush()?;
         }
-        let (nar_hash, nar_size) = (plain.hasher.finish(), plain.size);
+        let nar_hash = plain.hasher.finish();
+        let nar_size = plain.size;
         Ok(FileHashes { file_hash, file_size: self.size, nar_hash, nar_size })
     }
 }
@@ -210,7 +213,7 @@ impl Write for Plain {
         self.hasher.update(bytes);
         let listing = &mut self.listing;
         self.parser.read(bytes, &mut |event: Event<'_>| match listing {
-            Some(listing) => listing.tell(event),
+            Some(listing) => listing.record(event),
             None => Ok(()),
         })?;
         if let Some(out) = &mut self.out {

@@ -29,7 +29,8 @@ impl Hash {
     /// # Errors
     /// It cannot be read.
     pub fn read(mut from: impl Read) -> io::Result<Self> {
-        let (mut hasher, mut piece) = (Hasher::default(), vec![0; 256 << 10]);
+        let mut hasher = Hasher::default();
+        let mut piece = vec![0; 256 << 10];
         loop {
             match from.read(&mut piece) {
                 Ok(0) => return Ok(hasher.finish()),

@@ -18,7 +18,8 @@ pub(crate) fn encode(bytes: &[u8]) -> String {
     (0..letters)
         .rev()
         .map(|n| {
-            let (byte, bit) = (n * 5 / 8, n * 5 % 8);
+            let byte = n * 5 / 8;
+            let bit = n * 5 % 8;
             let low = u16::from(bytes[byte]);
             let high = u16::from(bytes.get(byte + 1).copied().unwrap_or_default());
             char::from(ALPHABET[usize::from((low | high << 8) >> bit & 31)])
@@ -37,7 +38,8 @@ pub(crate) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
         if value == 255 {
             return None;
         }
-        let (byte, bit) = (n * 5 / 8, n * 5 % 8);
+        let byte = n * 5 / 8;
+        let bit = n * 5 % 8;
         let spread = u16::from(value) << bit;
         bytes[byte] |= (spread & 255) as u8;
         let carried = (spread >> 8) as u8;

@@ -157,7 +157,8 @@ impl FromStr for SecretKey {
 
     fn from_str(text: &str) -> Result<Self, InvalidKey> {
         let (name, bytes) = read::<64>("secret key", text)?;
-        let (mut seed, mut public) = ([0; 32], [0; 32]);
+        let mut seed = [0; 32];
+        let mut public = [0; 32];
         seed.copy_from_slice(&bytes[..32]);
         public.copy_from_slice(&bytes[32..]);
         let pair =

@@ -108,11 +108,16 @@ impl EndpointCatalog {
             known.epoch == self.mark.epoch && (self.forgotten..=self.mark.index).contains(&known.index)
         });
         let after = known.map_or(0, |known| known.index);
-        let (mut services, mut gone) = (BTreeMap::new(), BTreeSet::new());
+        let mut services = BTreeMap::new();
+        let mut gone = BTreeSet::new();
         for name in self.by_index.range(after + 1..).flat_map(|(_, names)| names) {
             match self.services.get(name).and_then(|entry| entry.endpoints.as_ref()) {
-                Some(endpoints) => drop(services.insert(name.clone(), Vec::clone(endpoints))),
-                None if known.is_some() => drop(gone.insert(name.clone())),
+                Some(endpoints) => {
+                    services.insert(name.clone(), Vec::clone(endpoints));
+                }
+                None if known.is_some() => {
+                    gone.insert(name.clone());
+                }
                 None => {}
             }
         }
@@ -152,7 +157,7 @@ mod tests {
         services.iter().map(|(text, count)| (name(text), endpoints(*count))).collect()
     }
 
-    fn told(changes: &EndpointChanges) -> Vec<(&str, usize)> {
+    fn endpoint_counts(changes: &EndpointChanges) -> Vec<(&str, usize)> {
         changes.services.iter().map(|(name, endpoints)| (name.as_str(), endpoints.len())).collect()
     }
 
@@ -163,12 +168,12 @@ mod tests {
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(100)));
         let all = catalog.since(None);
         assert!(all.whole && all.mark == EndpointMark { epoch: 3, index: 100 });
-        assert_eq!(told(&all), [("api", 2), ("web", 1)]);
+        assert_eq!(endpoint_counts(&all), [("api", 2), ("web", 1)]);
         assert!(!catalog.has_news(Some(all.mark)));
         assert!(!catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(200)), "nothing has changed");
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 0)]), time(90)), "a clock that goes back");
         let changes = catalog.since(Some(all.mark));
-        assert_eq!((changes.whole, changes.mark.index, told(&changes)), (false, 101, vec![("web", 0)]));
+        assert_eq!((changes.whole, changes.mark.index, endpoint_counts(&changes)), (false, 101, vec![("web", 0)]));
         assert!(catalog.update(Some(&shop), list(&[("web", 0)]), time(300)));
         let changes = catalog.since(Some(changes.mark));
         assert_eq!((changes.gone, changes.services.len()), (BTreeSet::from([name("api")]), 0));
@@ -196,7 +201,7 @@ mod tests {
         catalog.update(None, list(&[("web", 1)]), time(2));
         let changes = catalog.since(Some(mark));
         assert!(changes.whole && changes.gone.is_empty(), "{} are gone", changes.gone.len());
-        assert_eq!(told(&changes), [("web", 1)]);
+        assert_eq!(endpoint_counts(&changes), [("web", 1)]);
         assert_eq!(catalog.by_index.len(), 1);
     }
 }

@@ -43,7 +43,8 @@ impl<'a> Fleet<'a> {
         let mut current = BTreeMap::new();
         for (service, declared) in &spec.services {
             let revision = declared.revision();
-            let (key, unit) = (service.file_name(), &declared.unit);
+            let key = service.file_name();
+            let unit = &declared.unit;
             current.insert(service, revision);
             let uses = spec.used_services(service, unit);
             let known = ServiceRevision { service, revision, unit, job: None, key, uses };

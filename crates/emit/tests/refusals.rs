@@ -16,12 +16,12 @@ fn refused(target: Target, change: impl FnOnce(&mut Spec)) -> String {
 
 /// Returns the error after a change of the service `web`.
 fn refused_of_web(change: impl FnOnce(&mut icefield_spec::Unit)) -> String {
-    let said = |target| {
+    let message = |target| {
         let mut spec = shop(target == Target::Nix);
         spec.services.retain(|name, _| *name == "web");
         spec
     };
-    let mut specs = Target::ALL.map(said);
+    let mut specs = Target::ALL.map(message);
     change(&mut specs[0].services.get_mut("web").expect("it is declared").unit);
     specs[1].services.get_mut("web").expect("it is declared").unit = specs[0].services["web"].unit.clone();
     let [nix, systemd] = [(Target::Nix, &specs[0]), (Target::Systemd, &specs[1])]
@@ -36,24 +36,24 @@ fn exec(command: &[&str]) -> Run {
 
 #[test]
 fn characters_that_no_process_can_be_given() {
-    let said = refused_of_web(|unit| unit.run = exec(&["web", "a\0b"]));
-    assert_snapshot!(said, @r"argument 1 of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
-    let said = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "a\0b".into())));
-    assert_snapshot!(said, @r"variable GREETING of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
+    let message = refused_of_web(|unit| unit.run = exec(&["web", "a\0b"]));
+    assert_snapshot!(message, @r"argument 1 of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
+    let message = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "a\0b".into())));
+    assert_snapshot!(message, @r"variable GREETING of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
 }
 
 #[test]
 fn characters_that_systemd_would_ignore_the_variable_for() {
-    let said = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "\u{1b}[1mhello".into())));
-    assert_snapshot!(said, @r"variable GREETING of service web holds the character '\u{1b}', which the environment of a systemd unit cannot hold; remove it");
+    let message = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "\u{1b}[1mhello".into())));
+    assert_snapshot!(message, @r"variable GREETING of service web holds the character '\u{1b}', which the environment of a systemd unit cannot hold; remove it");
 }
 
 #[test]
 fn references_to_nothing() {
-    let said = refused_of_web(|unit| unit.run = exec(&["web", "$PORT_HTPP"]));
-    assert_snapshot!(said, @"argument 1 of service web: unknown variable $PORT_HTPP");
-    let said = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "$PLAIN".into())));
-    assert_snapshot!(said, @"variable GREETING of service web: unknown variable $PLAIN");
+    let message = refused_of_web(|unit| unit.run = exec(&["web", "$PORT_HTPP"]));
+    assert_snapshot!(message, @"argument 1 of service web: unknown variable $PORT_HTPP");
+    let message = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "$PLAIN".into())));
+    assert_snapshot!(message, @"variable GREETING of service web: unknown variable $PLAIN");
 }
 
 #[test]
@@ -67,8 +67,8 @@ fn programs_that_cannot_be_started() {
 #[test]
 fn files_that_only_agents_give_to_nodes() {
     let package = Package::Folder { path: "app".into(), exclude: Vec::new() };
-    let said = refused_of_web(|unit| unit.run = Run::Package { package, command: vec!["./web".into()] });
-    assert_snapshot!(said, @"service web comes with its own files, which only the agents of a cluster give to nodes; have Nix build it (run = nix(…)), or install it on the nodes and leave out package");
+    let message = refused_of_web(|unit| unit.run = Run::Package { package, command: vec!["./web".into()] });
+    assert_snapshot!(message, @"service web comes with its own files, which only the agents of a cluster give to nodes; have Nix build it (run = nix(…)), or install it on the nodes and leave out package");
 }
 
 #[test]
@@ -125,18 +125,18 @@ fn plans_that_do_not_fit() {
     let spec = shop(true);
     let mut odd = plans(&spec);
     odd[0].address = "10.0.0.1\nEvil=1".into();
-    let said = |plans: &[_]| emit(Target::Nix, &spec, plans).expect_err("it cannot be written").to_string();
-    assert_snapshot!(said(&odd), @r"the address of node metal-1 holds the character '\n', which the environment of a systemd unit cannot hold; remove it");
+    let message = |plans: &[_]| emit(Target::Nix, &spec, plans).expect_err("it cannot be written").to_string();
+    assert_snapshot!(message(&odd), @r"the address of node metal-1 holds the character '\n', which the environment of a systemd unit cannot hold; remove it");
 
     let mut odd = plans(&spec);
     odd[0].base = Some(name("gone"));
-    assert_snapshot!(said(&odd), @"node metal-1 is built from the base gone, which is not declared");
+    assert_snapshot!(message(&odd), @"node metal-1 is built from the base gone, which is not declared");
 
     // The old revision of a rollout is not in the spec, so its unit must be in the plan.
     let mut odd = plans(&spec);
     let current = spec.services["web"].revision();
     odd[0].units.retain(|revision, unit| *revision == current || unit.service != "web");
-    assert_snapshot!(said(&odd), @"the plan of node metal-1 has the replica web/2 and no unit of its revision; compile the plan again");
+    assert_snapshot!(message(&odd), @"the plan of node metal-1 has the replica web/2 and no unit of its revision; compile the plan again");
 }
 
 #[test]

@@ -120,9 +120,9 @@ fn systemd_finds_no_fault_with_systemd_analyze() {
             .arg(&file)
             .output()
             .expect("systemd-analyze can be started");
-        let said = String::from_utf8_lossy(&output.stderr);
-        let about_it: Vec<&str> = said.lines().filter(|line| line.contains("icefield-")).collect();
-        assert!(output.status.success() && about_it.is_empty(), "{path}: {said}\n{text}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        let about_it: Vec<&str> = message.lines().filter(|line| line.contains("icefield-")).collect();
+        assert!(output.status.success() && about_it.is_empty(), "{path}: {message}\n{text}");
     }
 }
 

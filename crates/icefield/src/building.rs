@@ -253,12 +253,12 @@ fn refuse_private_folder(folder: &Path) -> Result<(), CommandError> {
 
 /// A listener that shows the progress of builds on standard error.
 pub(crate) struct BuildView {
-    live: Mutex<Live>,
+    live: Mutex<LiveProgress>,
     logs: bool,
     stop: AtomicBool,
 }
 
-struct Live {
+struct LiveProgress {
     text: LiveText,
     /// The running builds by title, with their start times and their last lines of output.
     now: BTreeMap<String, (Instant, String)>,
@@ -267,7 +267,7 @@ struct Live {
 impl BuildView {
     /// Creates a view. With `logs`, it shows the full output of the builds.
     pub(crate) fn new(logs: bool) -> Self {
-        let live = Live { text: LiveText::new(Term::stderr()), now: BTreeMap::new() };
+        let live = LiveProgress { text: LiveText::new(Term::stderr()), now: BTreeMap::new() };
         Self { live: Mutex::new(live), logs, stop: AtomicBool::new(false) }
     }
 }

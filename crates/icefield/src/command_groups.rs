@@ -18,7 +18,8 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
 /// Makes the help of the whole program list its commands in groups.
 pub(crate) fn with_groups(program: Command) -> Command {
     let styles = program.get_styles();
-    let (header, literal) = (*styles.get_header(), *styles.get_literal());
+    let header = *styles.get_header();
+    let literal = *styles.get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
     for (title, names) in GROUPS {

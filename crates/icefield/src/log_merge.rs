@@ -45,7 +45,7 @@ pub(crate) enum Merged<E> {
 /// Merges logs. It holds at most one piece of each, and the last lines if only those are wanted.
 pub(crate) struct LogMerge<E> {
     follow: bool,
-    sources: Vec<Source<E>>,
+    sources: Vec<LogSource<E>>,
     reads: FuturesUnordered<BoxFuture<'static, Read<E>>>,
     tail: Option<Tail>,
     /// Last lines that can be shown now.
@@ -58,7 +58,7 @@ pub(crate) type Lines<E> = BoxStream<'static, Result<SourceLines, E>>;
 /// A finished read of a source: its number, its rest, and the result; `None` at its end.
 type Read<E> = (usize, Lines<E>, Option<Result<SourceLines, E>>);
 
-struct Source<E> {
+struct LogSource<E> {
     lines: VecDeque<SourceLine>,
     /// The rest of the log, while its last lines wait here.
     rest: Option<Lines<E>>,
@@ -109,7 +109,7 @@ impl<E: Send + 'static> LogMerge<E> {
     /// Adds a log.
     pub(crate) fn add(&mut self, lines: Lines<E>) {
         self.reads.push(read(self.sources.len(), lines));
-        self.sources.push(Source {
+        self.sources.push(LogSource {
             lines: VecDeque::new(),
             rest: None,
             state: SourceState::Sending,
@@ -227,7 +227,7 @@ impl<E: Send + 'static> LogMerge<E> {
 }
 
 /// Returns true if all lines that come now are newer than the last `tail` lines of each log.
-fn are_past<E>(sources: &[Source<E>], tail: usize) -> bool {
+fn are_past<E>(sources: &[LogSource<E>], tail: usize) -> bool {
     sources.iter().all(|source| {
         let is_silent = source.state != SourceState::Sending || source.since.elapsed() >= PATIENCE;
         source.taken >= tail || source.lines.is_empty() && is_silent

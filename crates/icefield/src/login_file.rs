@@ -87,12 +87,14 @@ impl LoginFile {
 
     /// Returns a client that uses only these servers of the cluster.
     pub(crate) fn client_of(self, servers: Vec<String>) -> Client {
-        let (token, known) = (self.token.clone(), self.servers.clone());
+        let token = self.token.clone();
+        let known = self.servers.clone();
         let policy = PeerPolicy { revoked: self.revoked.clone(), ..PeerPolicy::default() };
         let content =
             KeyringContent { bundle: self.bundle.clone(), credential: None, policy, servers: self.known.clone() };
         let keyring = Keyring::with_listener(content, move |content| {
-            let (bundle, revoked) = (content.bundle.clone(), content.policy.revoked.clone());
+            let bundle = content.bundle.clone();
+            let revoked = content.policy.revoked.clone();
             let file = Self { bundle, revoked, known: content.servers.clone(), ..self.clone() };
             if let Err(error) = file.save() {
                 crate::output::print_to_stderr(&error.text());

@@ -12,7 +12,7 @@ const UNNOTICED: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
     since: Option<Instant>,
-    told: bool,
+    reported: bool,
 }
 
 impl Outage {
@@ -20,7 +20,7 @@ impl Outage {
     pub(crate) async fn pause(&mut self) -> bool {
         let since = *self.since.get_or_insert_with(Instant::now);
         tokio::time::sleep(PAUSE).await;
-        !self.told && since.elapsed() > UNNOTICED && !std::mem::replace(&mut self.told, true)
+        !self.reported && since.elapsed() > UNNOTICED && !std::mem::replace(&mut self.reported, true)
     }
 
     /// Waits like [`Self::pause`], and tells people on standard error.
@@ -32,6 +32,6 @@ impl Outage {
 
     /// Ends the outage. Returns true if people were told of it.
     pub(crate) fn end(&mut self) -> bool {
-        std::mem::take(self).told
+        std::mem::take(self).reported
     }
 }

@@ -30,7 +30,9 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
     if status.revision.as_ref() != Some(revision) {
         return Progress::Superseded;
     }
-    let (mut waiting, mut asking, mut following) = (Vec::new(), 0, 0);
+    let mut waiting = Vec::new();
+    let mut asking = 0;
+    let mut following = 0;
     let mut failed = Vec::new();
     let mut unplaceable = 0;
     for service in &status.services {
@@ -140,7 +142,8 @@ pub(crate) fn service_progress(service: &ServiceStatus, without_place: usize) ->
 
 /// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are as declared.
 fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
-    let (name, rollout) = (&base.name, &base.rollout);
+    let name = &base.name;
+    let rollout = &base.rollout;
     match rollout.state {
         RolloutState::Done | RolloutState::Superseded => None,
         RolloutState::Failed => Some(Err(format!("base {name}: {}", rollout.message))),
@@ -149,7 +152,9 @@ fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
             Some(Ok(format!("base {name}: rolling back, because {}{}", rollout.message, since(rollout))))
         }
         RolloutState::Progressing => {
-            let (done, all, system) = (base.updated, base.desired, base.system.short());
+            let done = base.updated;
+            let all = base.desired;
+            let system = base.system.short();
             let waits = if rollout.message.is_empty() { String::new() } else { format!(", {}", rollout.message) };
             Some(Ok(format!("base {name}: {done}/{all} nodes with {system}{waits}{}", since(rollout))))
         }

@@ -104,7 +104,8 @@ fn merged(mut in_force: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
 
 /// Returns what differs between the specs besides `names`: services and jobs by name, then the rest in one entry.
 fn left_alone(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
-    let (in_force, file) = (without_builds(in_force.clone()), without_builds(file.clone().resolve().into_spec()));
+    let in_force = without_builds(in_force.clone());
+    let file = without_builds(file.clone().resolve().into_spec());
     let all = in_force.services.keys().chain(in_force.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
     let differs = |name: &&ServiceName| {
         in_force.services.get(*name) != file.services.get(*name) || in_force.jobs.get(*name) != file.jobs.get(*name)

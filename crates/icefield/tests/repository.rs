@@ -48,9 +48,12 @@ fn what_no_node_can_run_is_refused() {
     fs::write(&file, text).unwrap();
     for arguments in [&["check"][..], &["plan", "--offline"]] {
         let refused = icefield(arguments, &file);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert_eq!(refused.status.code(), Some(1), "{said}");
-        assert!(said.contains("services.web.run: no node can run containers") && said.contains("nix()"), "{said}");
+        let printed = String::from_utf8_lossy(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(1), "{printed}");
+        assert!(
+            printed.contains("services.web.run: no node can run containers") && printed.contains("nix()"),
+            "{printed}"
+        );
     }
 }
 

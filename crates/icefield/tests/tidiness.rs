@@ -68,12 +68,12 @@ fn documentation_begins_with_no_question() {
 }
 
 #[test]
-fn no_two_public_types_of_a_crate_have_one_name() {
+fn no_two_types_of_a_crate_have_one_name() {
     let mut types: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for source in sources() {
         let Some((folder, _)) = source.path.split_once("/src/") else { continue };
         for (number, line) in (1..).zip(source.text.lines()) {
-            if let Some(name) = public_type(line) {
+            if let Some(name) = declared_type(line) {
                 let places = types.entry((folder.to_owned(), name.to_owned())).or_default();
                 places.push(format!("{}:{number}: {name}", source.path));
             }
@@ -84,9 +84,12 @@ fn no_two_public_types_of_a_crate_have_one_name() {
     assert!(twice.is_empty(), "give these types different names:\n{}", twice.join("\n"));
 }
 
-/// Returns the name of the public type that a line declares.
-fn public_type(line: &str) -> Option<&str> {
-    let declared = line.trim_start().strip_prefix("pub ")?;
+/// Returns the name of the type that a line declares at the top level of a file.
+fn declared_type(line: &str) -> Option<&str> {
+    let declared = match line.strip_prefix("pub(") {
+        Some(rest) => rest.split_once(") ")?.1,
+        None => line.strip_prefix("pub ").unwrap_or(line),
+    };
     let name = ["struct ", "enum ", "trait ", "type ", "union "].iter().find_map(|kind| declared.strip_prefix(kind))?;
     name.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next()
 }

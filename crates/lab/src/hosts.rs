@@ -46,7 +46,9 @@ impl Hosts {
     pub fn add(&mut self) -> io::Result<u16> {
         let host = self.next_number();
         self.addresses.insert(host, host);
-        let (name, bridge, port) = (self.name(host), self.name(0), port(host));
+        let name = self.name(host);
+        let bridge = self.name(0);
+        let port = port(host);
         ip(&["netns", "add", &name])?;
         ip(&["link", "add", &port, "netns", &bridge, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
         self.within(0, &["ip", "link", "set", &port, "master", "br0", "up"])?;
@@ -206,6 +208,6 @@ fn run(command: &mut Command) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{command:?}: {}", said.trim())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("{command:?}: {}", stderr.trim())))
 }

@@ -37,12 +37,12 @@ impl Machine {
         // A process group of its own, so that Ctrl-C at the terminal reaches only the program that runs the machines.
         command.process_group(0);
         let mut outside = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let mut told = String::new();
+        let mut printed = String::new();
         if let Some(stdout) = outside.stdout.take() {
-            BufReader::new(stdout).read_line(&mut told)?;
+            BufReader::new(stdout).read_line(&mut printed)?;
         }
         match only_child(&outside)? {
-            Some(init) if told == "up\n" => Ok(Self { outside, init }),
+            Some(init) if printed == "up\n" => Ok(Self { outside, init }),
             _ => {
                 let _ = outside.kill();
                 let _ = outside.wait();

@@ -32,7 +32,8 @@ pub fn resolve(dns: SocketAddr, port: &str, service: &str) -> Option<ResolvedSer
         let record = record.ok()?;
         addresses.insert(record.owner().to_string(), record.data().addr());
     }
-    let (mut replicas, mut ttl) = (Vec::new(), Duration::MAX);
+    let mut replicas = Vec::new();
+    let mut ttl = Duration::MAX;
     for record in message.answer().ok()?.limit_to::<Srv<_>>() {
         let record = record.ok()?;
         let target = record.data().target().to_string();

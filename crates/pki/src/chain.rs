@@ -50,7 +50,8 @@ impl Chain {
         };
         let identity = Identity::of(leaf).map_err(|error| unreadable(error.to_string()))?;
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| unreadable(error.to_string()))?;
-        let (starts, expires) = (starts(&parsed), timestamp(parsed.validity().not_after));
+        let starts = starts(&parsed);
+        let expires = timestamp(parsed.validity().not_after);
         Ok(Self { identity, starts, expires, key: KeyPin::of(&parsed), certificates })
     }
 

@@ -94,7 +94,8 @@ impl Engine {
 
     /// Adds a node or updates its facts.
     pub fn set_host(&mut self, host: Host) {
-        let (name, host) = (host.name.clone(), Arc::new(host));
+        let name = host.name.clone();
+        let host = Arc::new(host);
         if let Some(state) = &mut self.state {
             let resources = &state.world.resources;
             if resources.includes(&host.resources) && resources.includes(&host.reserve.resources) {

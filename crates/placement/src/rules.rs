@@ -230,7 +230,8 @@ pub(crate) trait Soft: Send + Sync {
 pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRules) {
     let demand = std::sync::Arc::clone(&group.demand);
     let rules = &demand.rules;
-    let (side, spreads) = (Side::of(&demand, service.is_accompanied), service.spreads(&demand));
+    let side = Side::of(&demand, service.is_accompanied);
+    let spreads = service.spreads(&demand);
     let mut hard: Vec<Box<dyn Hard>> = Vec::new();
     hard.extend(acceptance::compile(demand.survives_loss).map(boxed));
     hard.push(boxed(taint::Taint::new(&rules.tolerate)));

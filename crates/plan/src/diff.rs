@@ -80,7 +80,8 @@ pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
 }
 
 fn activation(old: &NodePlan, new: &NodePlan) -> Option<(PlannedSystem, PlannedSystem)> {
-    let (before, after) = (old.nixos.as_ref()?, new.nixos.as_ref()?);
+    let before = old.nixos.as_ref()?;
+    let after = new.nixos.as_ref()?;
     let same_path = PlannedSystem { path: after.path.clone(), ..before.clone() };
     (same_path != *after).then(|| (before.clone(), after.clone()))
 }

@@ -93,12 +93,14 @@ impl Label {
     fn parse_and_check(disk: &dyn Disk, text: &[u8], server: &str, start: &Start) -> Result<Self, FolderError> {
         let label = Self::parse(disk, text)?;
         if label.server != server {
-            let (owner, server) = (label.server, server.to_owned());
+            let owner = label.server;
+            let server = server.to_owned();
             return Err(FolderError::Foreign { path: disk.path(""), owner, server });
         }
         match start {
             Start::Form(founders) if founders.names() != label.founders => {
-                let (before, now) = (label.founders, founders.names());
+                let before = label.founders;
+                let now = founders.names();
                 Err(FolderError::OtherGroup { path: disk.path(""), before, now })
             }
             Start::Join { number, group } if (*number, group) != (label.number, &label.group) => {

@@ -129,7 +129,9 @@ impl Group {
         }
         let unusable = |reason: String| GroupError::Log { path: disk.path(""), reason };
         let open = {
-            let (disk, name, start) = (Arc::clone(&disk), name.clone(), start.clone());
+            let disk = Arc::clone(&disk);
+            let name = name.clone();
+            let start = start.clone();
             move || {
                 let label = Label::open(&*disk, &name, &start)?;
                 Ok::<_, FolderError>((label, Machine::open(SnapshotFile::new(disk))?))
@@ -177,7 +179,9 @@ impl Group {
                 tasks.spawn(allow_elections(raft.clone(), after));
             }
         }
-        let (log, tasks, left) = (Mutex::new(Some(log)), Mutex::new(tasks), watch::Sender::new(false));
+        let log = Mutex::new(Some(log));
+        let tasks = Mutex::new(tasks);
+        let left = watch::Sender::new(false);
         Ok(Self {
             raft,
             log,

@@ -155,7 +155,8 @@ pub(super) struct Builder {
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         let failed = |error: io::Error| IoError::write_snapshot(None, &error);
-        let (position, state) = (self.position.clone(), Arc::clone(&self.state));
+        let position = self.position.clone();
+        let state = Arc::clone(&self.state);
         let encoded = blocking(move || snapshot::encode(&position, &state)).await;
         let bytes = encoded.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)?;
         self.file.write_when_space(&self.position, &bytes).await.map_err(failed)?;

@@ -95,7 +95,8 @@ impl Peer {
         }
         let AppendEntriesRequest { vote, prev_log_id, leader_commit, .. } = request;
         let heartbeat = AppendEntriesRequest::<TypeConfig> { vote, prev_log_id, entries: Vec::new(), leader_commit };
-        let (heartbeat, flushed) = (encode(&heartbeat).map_err(unreachable)?, Arc::clone(&self.flushed));
+        let heartbeat = encode(&heartbeat).map_err(unreachable)?;
+        let flushed = Arc::clone(&self.flushed);
         let large = LargeAppend::send(self.client.clone(), &request, body, heartbeat, flushed, self.heartbeat);
         let large = self.large.insert(large);
         let outcome = large.finish().await;

@@ -39,11 +39,11 @@ pub enum ProposeError {
 /// entry, so that they wait for the disk only once.
 #[derive(Debug, Clone)]
 pub(super) struct Proposer {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<PendingProposal>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingProposal {
     command: String,
     reply: oneshot::Sender<Result<Applied, ProposeError>>,
 }
@@ -95,17 +95,17 @@ impl Proposer {
 
 type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-fn waiting(proposal: &Proposal) -> Result<(Waiting, Answer), ProposeError> {
+fn waiting(proposal: &Proposal) -> Result<(PendingProposal, Answer), ProposeError> {
     let command = serde_json::to_string(proposal).map_err(|error| ProposeError::Stopped(error.to_string()))?;
     let (reply, answer) = oneshot::channel();
-    Ok((Waiting { command, reply }, answer))
+    Ok((PendingProposal { command, reply }, answer))
 }
 
 fn stopped() -> ProposeError {
     ProposeError::Stopped("it is ending".into())
 }
 
-async fn run(raft: Raft, mut proposals: mpsc::Receiver<Waiting>) {
+async fn run(raft: Raft, mut proposals: mpsc::Receiver<PendingProposal>) {
     let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -129,7 +129,7 @@ async fn run(raft: Raft, mut proposals: mpsc::Receiver<Waiting>) {
     }
 }
 
-async fn submit(raft: Raft, proposals: Vec<Waiting>) {
+async fn submit(raft: Raft, proposals: Vec<PendingProposal>) {
     let result = match Batch::of(proposals.iter().map(|proposal| proposal.command.as_str())) {
         Ok(batch) => write(&raft, batch).await,
         Err(error) => Err(ProposeError::Stopped(error.to_string())),

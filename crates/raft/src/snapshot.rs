@@ -95,8 +95,8 @@ fn split(bytes: &[u8]) -> Result<(Header, &[u8]), String> {
     let (is_whole, state) = match &header.hash {
         Some(hash) if header.format < 3 => (blake3::hash(rest).to_hex().as_str() == hash, rest),
         _ => {
-            let (told, state) = line(rest).ok_or("it has no second line")?;
-            (hash(first, state).as_bytes() == told, state)
+            let (second_line, state) = line(rest).ok_or("it has no second line")?;
+            (hash(first, state).as_bytes() == second_line, state)
         }
     };
     if !is_whole {
@@ -159,7 +159,9 @@ impl SnapshotFile {
         /// The interval between attempts.
         const EVERY: Duration = Duration::from_secs(1);
         loop {
-            let (file, position, bytes) = (self.clone(), position.clone(), bytes.clone());
+            let file = self.clone();
+            let position = position.clone();
+            let bytes = bytes.clone();
             let size = bytes.len();
             match blocking(move || file.write(&position, &bytes)).await.map_err(io::Error::other)? {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {

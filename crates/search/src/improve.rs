@@ -38,7 +38,8 @@ pub fn improve(
     #[expect(clippy::disallowed_methods, reason = "the threads only compute, and have ended when this returns")]
     std::thread::scope(|scope| {
         for thread in 1..threads {
-            let (shared, steps) = (&shared, &steps);
+            let shared = &shared;
+            let steps = &steps;
             scope.spawn(move || {
                 // A clone of `state` would share its model through an `Arc`. Every change updates the counter of that,
                 // which is slow if several threads do it.

@@ -80,7 +80,8 @@ impl<'p> State<'p> {
 
     fn empty(model: Arc<Model<'p>>) -> Self {
         let problem = model.problem;
-        let (nodes, replicas) = (problem.nodes.len(), problem.replicas.len());
+        let nodes = problem.nodes.len();
+        let replicas = problem.replicas.len();
         let mut free: Vec<i64> = problem.nodes.iter().flat_map(|node| node.capacity.iter().copied()).collect();
         for (replica, start) in (0..).zip(&model.start) {
             if *start != NOWHERE {
@@ -124,7 +125,8 @@ impl<'p> State<'p> {
     /// Places an unplaced replica on a node, whether the rules allow that or not.
     pub fn put(&mut self, replica: u32, node: u32) {
         let model = Arc::clone(&self.model);
-        let (kind, service) = (model.kind(replica), model.service(replica));
+        let kind = model.kind(replica);
+        let service = model.service(replica);
         self.place[replica as usize] = node;
         self.rank[replica as usize] = self.members[node as usize].len() as u32;
         self.members[node as usize].push(replica);
@@ -147,7 +149,8 @@ impl<'p> State<'p> {
     pub fn take(&mut self, replica: u32) -> Option<u32> {
         let node = self.node_of(replica)?;
         let model = Arc::clone(&self.model);
-        let (kind, service) = (model.kind(replica), model.service(replica));
+        let kind = model.kind(replica);
+        let service = model.service(replica);
         self.place[replica as usize] = NOWHERE;
         let rank = self.rank[replica as usize] as usize;
         self.members[node as usize].swap_remove(rank);

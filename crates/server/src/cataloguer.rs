@@ -33,7 +33,8 @@ impl Cataloguer {
     const WANTED: Duration = Duration::from_secs(120);
 
     pub(crate) fn new(group: Arc<Group>, leading: Arc<Leading>, config: Config, clock: Clock) -> Self {
-        let (catalog, asked) = (watch::Sender::new(None), watch::Sender::new(None));
+        let catalog = watch::Sender::new(None);
+        let asked = watch::Sender::new(None);
         Self { group, leading, config, clock, catalog, asked }
     }
 
@@ -64,7 +65,8 @@ impl Cataloguer {
     async fn keep(&self, term: u64) {
         let mut catalog = EndpointCatalog::new(term);
         let mut asked = self.asked.subscribe();
-        let (mut changes, mut sightings) = (self.group.changes(), self.leading.sightings());
+        let mut changes = self.group.changes();
+        let mut observation_changes = self.leading.observation_changes();
         self.hear().await;
         loop {
             let is_wanted = |asked: &Option<Instant>| asked.is_some_and(|asked| asked.elapsed() < Self::WANTED);
@@ -75,7 +77,7 @@ impl Cataloguer {
                 }
             }
             changes.borrow_and_update();
-            sightings.borrow_and_update();
+            observation_changes.borrow_and_update();
             let began = Instant::now();
             let (next, changed) = self.look(catalog).await;
             catalog = next;
@@ -87,7 +89,7 @@ impl Cataloguer {
             tokio::time::sleep((began.elapsed() * Self::SHARE).max(answers).max(Self::APART)).await;
             tokio::select! {
                 _ = changes.changed() => {}
-                _ = sightings.changed() => {}
+                _ = observation_changes.changed() => {}
                 () = tokio::time::sleep(Self::WANTED) => {}
             }
         }
@@ -97,9 +99,9 @@ impl Cataloguer {
     /// leader assumes that replicas of nodes that it has not heard of serve, and clients would be sent that at once.
     async fn hear(&self) {
         let until = Instant::now() + self.config.heartbeat.duration() * 2;
-        let mut sightings = self.leading.sightings();
+        let mut observation_changes = self.leading.observation_changes();
         loop {
-            sightings.borrow_and_update();
+            observation_changes.borrow_and_update();
             let agreed = self.group.current_state().await;
             if let Ok(state) = agreed
                 && self.leading.look(|seen| view::is_heard_of(&state, seen)).await.unwrap_or(false)
@@ -107,7 +109,7 @@ impl Cataloguer {
                 return;
             }
             tokio::select! {
-                _ = sightings.changed() => {}
+                _ = observation_changes.changed() => {}
                 () = tokio::time::sleep_until(until) => return,
             }
         }
@@ -117,7 +119,8 @@ impl Cataloguer {
     async fn look(&self, catalog: EndpointCatalog) -> (EndpointCatalog, bool) {
         let state = self.group.state().await;
         let seen = self.leading.hold().await;
-        let (before, now) = (catalog.clone(), self.clock.now());
+        let before = catalog.clone();
+        let now = self.clock.now();
         let update = move || {
             let mut catalog = catalog;
             let Some(seen) = seen.as_ref() else { return (catalog, false) };

@@ -21,7 +21,7 @@ pub struct Leading {
     /// The observations; `None` while another server leads.
     seen: Arc<Mutex<Option<Observations>>>,
     /// The index of the observations, which rises with each change of them.
-    sightings: watch::Sender<u64>,
+    observation_changes: watch::Sender<u64>,
 }
 
 /// The times that a leader grants to a node with each heartbeat.
@@ -43,7 +43,7 @@ impl Leading {
 
     /// Creates the leader's part of a server of `group`. It is idle until [`Self::run`] is awaited.
     pub fn new(group: Arc<Group>, config: Config, clock: Clock) -> Self {
-        Self { group, config, clock, seen: Arc::default(), sightings: watch::Sender::new(0) }
+        Self { group, config, clock, seen: Arc::default(), observation_changes: watch::Sender::new(0) }
     }
 
     /// Stores an agent's heartbeat, and registers its node if the node's facts have changed. Returns the result of the
@@ -102,7 +102,8 @@ impl Leading {
         let fence =
             confirmed.and_then(|confirmed| promise(&confirmed, seen, &self.config.declared(&confirmed), node, now));
         let config = self.config.declared(&state);
-        let (every, lease) = (every(seen, &config), lease(seen, &config, node.as_str(), now));
+        let every = every(seen, &config);
+        let lease = lease(seen, &config, node.as_str(), now);
         Ok(Promise { every, lease, fence })
     }
 
@@ -117,13 +118,13 @@ impl Leading {
     }
 
     /// Returns a receiver that is notified of each change of the observations.
-    pub fn sightings(&self) -> watch::Receiver<u64> {
-        self.sightings.subscribe()
+    pub fn observation_changes(&self) -> watch::Receiver<u64> {
+        self.observation_changes.subscribe()
     }
 
     fn publish(&self, seen: &Observations) {
         let index = seen.index();
-        self.sightings.send_if_modified(|before| std::mem::replace(before, index) != index);
+        self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
     }
 
     /// Does the leader's work whenever this server leads. Returns only when the group has ended.
@@ -154,13 +155,14 @@ impl Leading {
             tokio::time::sleep(Self::TICK).await;
         }
         self.announce().await;
-        let (mut changes, mut sightings) = (self.group.changes(), self.sightings());
+        let mut changes = self.group.changes();
+        let mut observation_changes = self.observation_changes();
         let mut ticks = tokio::time::interval(Self::TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut reconciler = Reconciler::new();
         loop {
             changes.borrow_and_update();
-            sightings.borrow_and_update();
+            observation_changes.borrow_and_update();
             let commands;
             (reconciler, commands) = self.decide(reconciler).await;
             // After a refusal, deciding again at once would give the same commands.
@@ -170,7 +172,7 @@ impl Leading {
             tokio::select! {
                 biased;
                 _ = changes.changed() => {}
-                _ = sightings.changed() => {}
+                _ = observation_changes.changed() => {}
                 _ = ticks.tick() => {}
             }
         }
@@ -193,7 +195,8 @@ impl Leading {
     async fn decide(&self, mut reconciler: Reconciler) -> (Reconciler, Vec<Command>) {
         let state = self.group.state().await;
         let mut seen = self.hold().await;
-        let (config, now) = (self.config.declared(&state), self.clock.now());
+        let config = self.config.declared(&state);
+        let now = self.clock.now();
         let decide = move || {
             let commands = seen.as_mut().map(|seen| reconciler.reconcile(&state, seen, &config, now));
             (reconciler, commands.unwrap_or_default(), seen.as_ref().map(Observations::index))
@@ -201,7 +204,7 @@ impl Leading {
         match blocking(decide).await {
             Ok((reconciler, commands, index)) => {
                 if let Some(index) = index {
-                    self.sightings.send_if_modified(|before| std::mem::replace(before, index) != index);
+                    self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
                 }
                 (reconciler, commands)
             }

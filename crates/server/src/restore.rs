@@ -31,7 +31,8 @@ pub fn restore(
     backup: &[u8],
     secrets: RestoreSecrets<'_>,
 ) -> Result<Restored, RestoreError> {
-    let (name, data) = (me.name.clone(), disk.path(""));
+    let name = me.name.clone();
+    let data = disk.path("");
     let prepare = |state: &mut State| take_over(state, &name, &data, secrets);
     icefield_raft::restore(disk, me, group, Clock::start().now(), backup, prepare)
 }

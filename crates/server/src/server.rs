@@ -23,10 +23,10 @@ use crate::clock::Clock;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
 use crate::leading::Leading;
 use crate::packages::PackageKeeper;
-use crate::roster::{self, Introduced, Search, stay_known};
+use crate::roster::{self, PeerReports, Search, stay_known};
 use crate::security::{
-    AuditFeed, AuditSink, Founding, Prepared, Security, SecurityError, Unwritten, follow_trust, forget_plain_keys,
-    prepare, show_key, write_audit, write_down,
+    AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust,
+    forget_plain_keys, prepare, show_key, write_audit, write_down,
 };
 use crate::vault::{self, Vault};
 
@@ -181,9 +181,10 @@ impl Server {
         let mut tasks = JoinSet::new();
         let cataloguer = Arc::new(Cataloguer::new(Arc::clone(&group), Arc::clone(&leading), cluster, clock));
         let catalogs = Arc::clone(&cataloguer);
-        let (search_lock, leads) = (Arc::default(), Arc::clone(&leading));
-        let (told_roster, roster) = watch::channel(None);
-        let introduced = Arc::new(Introduced::default());
+        let search_lock = Arc::default();
+        let leads = Arc::clone(&leading);
+        let (roster_sender, roster) = watch::channel(None);
+        let peer_reports = Arc::new(PeerReports::default());
         let app = App {
             group: Arc::clone(&group),
             leading: leads,
@@ -194,7 +195,7 @@ impl Server {
             keyring: keyring.clone(),
             local,
             roster,
-            introduced: Arc::clone(&introduced),
+            peer_reports: Arc::clone(&peer_reports),
             vault: Arc::clone(&vault),
             packages: Arc::clone(&packages),
             http: http.clone(),
@@ -217,9 +218,13 @@ impl Server {
         tasks.spawn(async move { cataloguer.run().await });
         tasks.spawn(async move { packages.run().await });
         tasks.spawn(stay_known(Arc::clone(&group), app.api.clone(), {
-            let (http, server, to) = (http.clone(), group.name().to_owned(), ServerMove { api: app.api.clone() });
+            let http = http.clone();
+            let server = group.name().to_owned();
+            let to = ServerMove { api: app.api.clone() };
             move |others| {
-                let (client, server, to) = (Client::over(http.clone(), others), server.clone(), to.clone());
+                let client = Client::over(http.clone(), others);
+                let server = server.clone();
+                let to = to.clone();
                 async move { client.move_server(&server, &to).await.map(drop).map_err(|error| error.to_string()) }
             }
         }));
@@ -231,19 +236,19 @@ impl Server {
         }
         tasks.spawn(write_audit(Arc::clone(&group), audit, written));
         let mut admin_token = None;
-        if let Some(Prepared { keyring, folder, unwritten }) = prepared {
-            let (told, mark) = watch::channel(None);
-            tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), told));
+        if let Some(PreparedIdentity { keyring, folder, unwritten }) = prepared {
+            let (mark_sender, mark) = watch::channel(None);
+            tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), mark_sender));
             tasks.spawn(forget_plain_keys(Arc::clone(&group), data.clone()));
-            tasks.spawn(roster::keep(Arc::clone(&group), told_roster));
-            tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, introduced }.run());
+            tasks.spawn(roster::keep(Arc::clone(&group), roster_sender));
+            tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, peer_reports }.run());
             let client = Client::over(http, [app.api.clone()]);
             if let Some(credential) = keyring.content().credential {
                 tasks.spawn(show_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
             tasks.spawn(Keeper { keyring, folder, client, mark }.run());
             if let Some(unwritten) = unwritten {
-                admin_token = matches!(unwritten, Unwritten::Founding(_)).then(|| Founding::admin_token(&data));
+                admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Founding::admin_token(&data));
                 tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
@@ -342,7 +347,8 @@ async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http
 async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Result<JoinAnswer, StartError> {
     const PAUSE: Duration = Duration::from_millis(200);
     const PATIENCE: Duration = Duration::from_secs(30);
-    let (client, until) = (Client::over(http.clone(), servers.clone()), Instant::now() + PATIENCE);
+    let client = Client::over(http.clone(), servers.clone());
+    let until = Instant::now() + PATIENCE;
     loop {
         match client.join(request).await {
             Err(error) if error.is_passing() && Instant::now() < until => tokio::time::sleep(PAUSE).await,

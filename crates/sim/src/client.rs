@@ -37,7 +37,7 @@ pub(crate) struct Client {
 }
 
 /// The result of a write.
-enum Written {
+enum WriteResult {
     /// The command was applied. The proposer's clock had this time.
     Done(Applied, Timestamp),
     /// The command was not applied, and never will be.
@@ -76,7 +76,8 @@ impl Client {
                 }
                 _ => {
                     let action = [NodeAction::Cordon, NodeAction::Drain, NodeAction::Uncordon, NodeAction::Uncordon];
-                    let (node, action) = (self.rng.below(self.nodes), action[self.rng.below(4)]);
+                    let node = self.rng.below(self.nodes);
+                    let action = action[self.rng.below(4)];
                     self.change_node(node, action).await;
                 }
             }
@@ -156,9 +157,10 @@ impl Client {
     async fn set(&mut self, id: SecretId, bad: &str) {
         let value = format!("{id} {}{bad}", self.next_number());
         let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: value.clone() };
-        let (floor, subject) = (self.history.ask(), format!("secret {id}"));
+        let floor = self.history.ask();
+        let subject = format!("secret {id}");
         let step = SecretStep::Set { id, sealed, by: "user anna".into() };
-        if let Written::Done(Applied::Done(version), at) =
+        if let WriteResult::Done(Applied::Done(version), at) =
             self.write(&Command::Secret { at: Timestamp::EPOCH, step }).await
         {
             self.hub.trace.note(format!("secret {value} is version {version}"));
@@ -204,36 +206,37 @@ impl Client {
         let written =
             self.write(&Command::Apply { at: Timestamp::EPOCH, spec: Box::new(spec.clone()), expect: None }).await;
         match written {
-            Written::Done(Applied::Done(version), _) => {
+            WriteResult::Done(Applied::Done(version), _) => {
                 self.hub.trace.note(format!("spec {} is version {version}", revision.short()));
                 self.history.applied(&self.hub, floor, version, spec);
                 true
             }
-            Written::Done(Applied::Unchanged(_), _) => true,
-            Written::Done(other, _) => {
+            WriteResult::Done(Applied::Unchanged(_), _) => true,
+            WriteResult::Done(other, _) => {
                 self.hub.fail("specs are taken", format!("{other:?}"));
                 false
             }
-            Written::Refused => {
+            WriteResult::Refused => {
                 self.history.refused(skeleton);
                 false
             }
-            Written::Unknown => false,
+            WriteResult::Unknown => false,
         }
     }
 
     /// Cordons, drains or uncordons a node. Returns true if that is certainly done.
     async fn change_node(&mut self, node: usize, action: NodeAction) -> bool {
-        let (floor, node) = (self.history.ask(), node_name(node));
+        let floor = self.history.ask();
+        let node = node_name(node);
         match self.write(&Command::Node { at: Timestamp::EPOCH, node: node.clone(), action }).await {
-            Written::Done(Applied::Done(version), at) => {
+            WriteResult::Done(Applied::Done(version), at) => {
                 self.hub.trace.note(format!("{action:?} of {node} is version {version}"));
                 self.history.changed(&self.hub, floor, version, at, format!("node {node}"));
                 true
             }
-            Written::Done(Applied::Unchanged(_), _) => true,
+            WriteResult::Done(Applied::Unchanged(_), _) => true,
             // The node's agent may not have registered yet.
-            Written::Done(..) | Written::Refused | Written::Unknown => false,
+            WriteResult::Done(..) | WriteResult::Refused | WriteResult::Unknown => false,
         }
     }
 
@@ -266,7 +269,7 @@ impl Client {
                 )
             }
         };
-        if let Written::Done(Applied::Done(version), _) = self.write(&command).await {
+        if let WriteResult::Done(Applied::Done(version), _) = self.write(&command).await {
             self.hub.trace.note(format!("{action:?} of {subject} is version {version}"));
         }
     }
@@ -279,7 +282,9 @@ impl Client {
         let left: Vec<_> = state.left.iter().map(|(owner, left)| (owner, left.node.clone())).collect();
         for (owner, node) in left {
             for is_done in [false, true] {
-                let (owner, node, namespace) = (owner.clone(), node.clone(), None);
+                let owner = owner.clone();
+                let node = node.clone();
+                let namespace = None;
                 let step = match is_done {
                     false => VolumeStep::Remove { owner, node, namespace },
                     true => VolumeStep::Removed { owner, node, namespace },
@@ -290,7 +295,8 @@ impl Client {
         let replica = ReplicaId::new(name("store"), 0);
         let step = match state.moves.get(&replica) {
             Some(one) => {
-                let (folder, reason) = (one.folder.clone(), MoveEnd::Cancelled);
+                let folder = one.folder.clone();
+                let reason = MoveEnd::Cancelled;
                 VolumeStep::Abandon { replica, folder, reason, copied: false }
             }
             None => {
@@ -299,7 +305,7 @@ impl Client {
             }
         };
         let asked = format!("{step:?}");
-        if let Written::Done(Applied::Done(version), _) =
+        if let WriteResult::Done(Applied::Done(version), _) =
             self.write(&Command::Volume { at: Timestamp::EPOCH, step }).await
         {
             self.hub.fault("volumes moved", format!("{asked} is version {version}"));
@@ -321,7 +327,7 @@ impl Client {
 
     /// Sends a command to one server after the other, as long as none can have applied it. The command gets the time of
     /// the server's clock.
-    async fn write(&mut self, command: &Command) -> Written {
+    async fn write(&mut self, command: &Command) -> WriteResult {
         for _ in 0..Self::TRIES {
             let command = command.clone();
             let handle = async move |server: Arc<Server>| {
@@ -329,21 +335,21 @@ impl Client {
                 (server.propose(&dated(command, at)).await, at)
             };
             match self.hub.request(self.site, &self.current, Self::PATIENCE, handle).await {
-                Ok((Ok(applied), at)) => return Written::Done(applied, at),
+                Ok((Ok(applied), at)) => return WriteResult::Done(applied, at),
                 Ok((Err(Refusal { error: ProposeError::Unknown | ProposeError::Stopped(_), .. }), _)) => {
                     self.turn(None);
-                    return Written::Unknown;
+                    return WriteResult::Unknown;
                 }
                 Ok((Err(refusal), _)) => self.turn(Some(&refusal)),
                 Err(NoAnswer::Refused) => self.turn(None),
                 Err(NoAnswer::Lost) => {
                     self.turn(None);
-                    return Written::Unknown;
+                    return WriteResult::Unknown;
                 }
             }
             sleep(Self::PAUSE).await;
         }
-        Written::Refused
+        WriteResult::Refused
     }
 
     /// Chooses the server for the next request: the leader that the refusal names, or a random running one.

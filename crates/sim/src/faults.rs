@@ -41,7 +41,9 @@ impl Fault {
     /// Returns a random fault, and its length in milliseconds.
     fn draw(rng: &mut Rng, world: &World) -> (Self, u64) {
         // The index of a server is resolved when the fault begins, because servers come and go.
-        let (servers, agents, sites) = (world.members().len(), world.agents.len(), world.sites);
+        let servers = world.members().len();
+        let agents = world.agents.len();
+        let sites = world.sites;
         match rng.below(24) {
             0..5 => {
                 let minutes = 5 * 60_000;
@@ -96,8 +98,8 @@ pub(crate) async fn run(world: Arc<World>, mut rng: Rng, time: Duration) {
     let mut going = tokio::task::JoinSet::new();
     for _ in 0..count {
         let (fault, lasts) = Fault::draw(&mut rng, &world);
-        let (begins, lasts) =
-            (Duration::from_millis(rng.within(0..time.as_millis() as u64)), Duration::from_millis(lasts));
+        let begins = Duration::from_millis(rng.within(0..time.as_millis() as u64));
+        let lasts = Duration::from_millis(lasts);
         let world = Arc::clone(&world);
         let seed = rng.seed();
         going.spawn(async move {
@@ -111,13 +113,14 @@ pub(crate) async fn run(world: Arc<World>, mut rng: Rng, time: Duration) {
 }
 
 async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
-    let (hub, kind) = (&world.hub, fault.kind());
-    let said = format!("{fault:?} for {lasts:?}");
+    let hub = &world.hub;
+    let kind = fault.kind();
+    let description = format!("{fault:?} for {lasts:?}");
     match fault {
         Fault::Crash(server, jump) => {
             let server = world.member(server);
             if let Some(disk) = world.crash(server, &mut rng) {
-                hub.fault(kind, said);
+                hub.fault(kind, description);
                 sleep(lasts).await;
                 world.start(server, disk, jump, Start::Resume, Vec::new()).await;
             }
@@ -125,61 +128,61 @@ async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
         Fault::Blackout => {
             let running = hub.running().into_iter().map(|server| server.number);
             let crashed: Vec<_> = running.filter_map(|server| Some((server, world.crash(server, &mut rng)?))).collect();
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             sleep(lasts).await;
             for (server, disk) in crashed {
                 world.start(server, disk, 0, Start::Resume, Vec::new()).await;
             }
         }
         Fault::Partition(side) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             let links = links(&side, world.sites);
             links.iter().for_each(|(from, to)| hub.network.cut(*from, *to));
             sleep(lasts).await;
             links.iter().for_each(|(from, to)| hub.network.mend(*from, *to));
         }
         Fault::OneWay(from, to) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             let to = world.member(to);
             hub.network.cut(from, to);
             sleep(lasts).await;
             hub.network.mend(from, to);
         }
         Fault::Stall(site) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             hub.network.stall(site, lasts);
             sleep(lasts).await;
         }
         Fault::FullDisk(server) => {
             if let Some(server) = hub.server(world.member(server)) {
-                hub.fault(kind, said);
+                hub.fault(kind, description);
                 server.disk.set_full(true);
                 sleep(lasts).await;
                 server.disk.set_full(false);
             }
         }
         Fault::PowerCut(agent) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             world.agents[agent].set_off(true, hub.trace.elapsed());
             sleep(lasts).await;
             world.agents[agent].set_off(false, hub.trace.elapsed());
         }
         Fault::Upgrade(agent) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             world.agents[agent].set_ending(true);
             sleep(lasts).await;
             world.agents[agent].set_ending(false);
         }
         Fault::ProcessCrash(agent) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             world.agents[agent].crash_one(&mut rng, hub.trace.elapsed());
         }
         Fault::Breakdown(agent) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             world.agents[agent].break_down(hub.trace.elapsed());
         }
         Fault::Storm(conditions) => {
-            hub.fault(kind, said);
+            hub.fault(kind, description);
             hub.network.set_conditions(conditions);
             sleep(lasts).await;
             hub.network.set_conditions(NetworkConditions::NORMAL);

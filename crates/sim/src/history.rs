@@ -11,10 +11,10 @@ use crate::invariants::reads::{self, Reads};
 
 /// The requests of all clients and their results, in the order of real time.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<Inner>);
+pub(crate) struct History(Mutex<HistoryState>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct HistoryState {
     reads: Reads,
     acknowledged: Acknowledged,
 }
@@ -35,7 +35,7 @@ impl History {
     /// Records that a spec has been in force since `version`.
     pub(crate) fn applied(&self, hub: &Hub, floor: StateVersion, version: StateVersion, spec: Spec) {
         let inner = &mut *self.lock();
-        inner.reads.tell(version);
+        inner.reads.record(version);
         hub.check(acknowledged::NAME, inner.acknowledged.spec(floor, version, spec));
     }
 
@@ -54,7 +54,7 @@ impl History {
         subject: String,
     ) {
         let inner = &mut *self.lock();
-        inner.reads.tell(version);
+        inner.reads.record(version);
         hub.check(acknowledged::NAME, inner.acknowledged.change(floor, version, at, subject));
     }
 
@@ -79,7 +79,7 @@ impl History {
         (inner.acknowledged.count(), inner.reads.count())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, HistoryState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

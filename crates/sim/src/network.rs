@@ -51,7 +51,8 @@ impl Network {
         let mut row = || (0..sites).map(|_| rng.within(1..4)).collect();
         let distance = (0..sites).map(|_| row()).collect();
         let stalled = vec![Instant::now(); sites];
-        let (conditions, cut) = (NetworkConditions::NORMAL, BTreeSet::new());
+        let conditions = NetworkConditions::NORMAL;
+        let cut = BTreeSet::new();
         Self(Mutex::new(State { rng, distance, cut, stalled, conditions, messages: 0, lost: 0, duplicated: 0 }))
     }
 

@@ -91,7 +91,8 @@ impl Observer {
 
     /// Checks the invariants about the nodes' systems.
     fn look_at_systems(&mut self, world: &World) {
-        let (hub, now) = (&world.hub, world.hub.trace.elapsed());
+        let hub = &world.hub;
+        let now = world.hub.trace.elapsed();
         let Some(newest) = self.agreement.newest() else { return };
         let systems = systems(world);
         let contact = |agent: &Arc<crate::agent::Agent>| {

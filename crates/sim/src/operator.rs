@@ -33,11 +33,13 @@ impl Operator {
         if self.rng.chance(700) {
             return;
         }
-        let (count, replaces_all) = (self.rng.below(World::SPARE) + 1, self.rng.chance(400));
+        let count = self.rng.below(World::SPARE) + 1;
+        let replaces_all = self.rng.chance(400);
         for _ in 0..count {
             sleep(Duration::from_millis(self.rng.within(0..1_500))).await;
             let members = self.world.members();
-            let (first, any) = (members[0], members[self.rng.below(members.len())]);
+            let first = members[0];
+            let any = members[self.rng.below(members.len())];
             let result = match self.rng.below(6) {
                 _ if replaces_all => self.replace(first).await,
                 0..3 => self.replace(any).await,
@@ -67,7 +69,8 @@ impl Operator {
 
     /// Adds a new server, in place of `replaces` if that is given.
     async fn add(&mut self, replaces: Option<usize>) -> Result<(), String> {
-        let (world, new) = (Arc::clone(&self.world), self.world.next_server());
+        let world = Arc::clone(&self.world);
+        let new = self.world.next_server();
         let hub = &world.hub;
         if replaces.is_none() {
             hub.fault("server added", server_name(new));
@@ -76,7 +79,8 @@ impl Operator {
         let named: Vec<String> = world.members().into_iter().map(|server| hub.address(server)).collect();
         let numbers = Arc::clone(&world);
         let admit = move |server: Arc<Server>| {
-            let (member, number) = (member.clone(), numbers.fresh_number());
+            let member = member.clone();
+            let number = numbers.fresh_number();
             async move { server.admit(number, member).await }
         };
         let (number, group) = self.ask(new, admit).await?;
@@ -128,7 +132,8 @@ impl Operator {
         T: Send + 'static,
         F: Future<Output = Result<Result<T, MembershipError>, Refusal>> + Send,
     {
-        let (hub, until) = (&self.world.hub, Instant::now() + Self::PATIENCE);
+        let hub = &self.world.hub;
+        let until = Instant::now() + Self::PATIENCE;
         let requester = Requester { hub: Arc::clone(hub), site };
         let mut reason = "no leader answers".to_owned();
         while Instant::now() < until {
@@ -162,7 +167,8 @@ impl Operator {
         const LEARN: u64 = 1_000;
         /// The longest wait for the agents, in milliseconds.
         const PATIENCE: u64 = 15_000;
-        let (trace, changed) = (&self.world.hub.trace, self.world.hub.trace.elapsed());
+        let trace = &self.world.hub.trace;
+        let changed = self.world.hub.trace.elapsed();
         let knows = |agent: &Arc<Agent>| self.world.heard(agent) >= agent.contact().since.max(changed) + LEARN;
         while !self.world.agents.iter().all(knows) {
             if trace.elapsed() > changed + PATIENCE {

@@ -71,7 +71,8 @@ pub fn run(seed: u64, setup: Setup) -> Outcome {
 async fn simulate(seed: u64, setup: Setup) -> Outcome {
     let mut rng = Rng::new(seed, "run");
     let servers = if rng.chance(300) { 5 } else { 3 };
-    let (agents, clients) = (rng.within(3..6) as usize, 2);
+    let agents = rng.within(3..6) as usize;
+    let clients = 2;
     // There is one more client for the first and the last changes, and a site for the operator.
     let world = Arc::new(World::new(seed, setup, [servers, agents, clients + 2]));
     let hub = Arc::clone(&world.hub);
@@ -100,8 +101,10 @@ async fn simulate(seed: u64, setup: Setup) -> Outcome {
     let mut watch = Watch { world: &world, history: &history, observer: Observer::default() };
     watch.until_done(vec![tokio::spawn(client(clients).settle())], Some(BOUND)).await;
     let time = Duration::from_millis(rng.within(3_000..9_000));
-    let (over, failing) = (Arc::new(AtomicBool::new(false)), Arc::clone(&world));
-    let (ends, faults) = (Arc::clone(&over), Rng::new(seed, "faults"));
+    let over = Arc::new(AtomicBool::new(false));
+    let failing = Arc::clone(&world);
+    let ends = Arc::clone(&over);
+    let faults = Rng::new(seed, "faults");
     let operator =
         Operator { world: Arc::clone(&world), site: world.sites - 2 - clients, rng: Rng::new(seed, "operator") };
     let mut tasks = vec![tokio::spawn(async move {

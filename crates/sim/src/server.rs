@@ -10,7 +10,7 @@ use icefield_cluster::state::{Grant, SecretStep};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, Message, ProposeError, Start, Timings};
-use icefield_server::roster::{Introduced, Roster, Search, stay_known};
+use icefield_server::roster::{PeerReports, Roster, Search, stay_known};
 use icefield_server::{Clock, Leading};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
 use icefield_vault::SealedClusterKey;
@@ -33,7 +33,7 @@ pub(crate) struct Server {
     pub(crate) disk: Arc<SimDisk>,
     pub(crate) clock: Clock,
     leading: Arc<Leading>,
-    introduced: Arc<Introduced>,
+    peer_reports: Arc<PeerReports>,
     setup: Setup,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -90,16 +90,18 @@ impl Server {
         });
         let group = Arc::new(group.await.map_err(|error| error.to_string())?);
         let leading = Arc::new(Leading::new(Arc::clone(&group), config, clock));
-        let introduced = Arc::new(Introduced::default());
+        let peer_reports = Arc::new(PeerReports::default());
         let mut tasks = JoinSet::new();
         let leads = Arc::clone(&leading);
         tasks.spawn(async move { leads.run().await });
-        let (watched, failing) = (Arc::clone(&group), Arc::clone(hub));
+        let watched = Arc::clone(&group);
+        let failing = Arc::clone(hub);
         tasks.spawn(async move {
             let reason = watched.failed().await;
             failing.fail("servers go on", format!("{} has stopped by itself: {reason}", watched.name()));
         });
-        let (watched, leaving) = (Arc::clone(&group), Arc::clone(hub));
+        let watched = Arc::clone(&group);
+        let leaving = Arc::clone(hub);
         tasks.spawn(async move {
             watched.removed().await;
             leaving.trace.note(format!("{} was removed and ends", watched.name()));
@@ -113,22 +115,26 @@ impl Server {
         tasks.spawn(stay_known(Arc::clone(&group), api.clone(), {
             let requester = requester.clone();
             move |others| {
-                let (requester, name, api) = (requester.clone(), name.clone(), api.clone());
+                let requester = requester.clone();
+                let name = name.clone();
+                let api = api.clone();
                 async move {
                     let handle = move |server: Arc<Server>| {
-                        let (name, api) = (name.clone(), api.clone());
+                        let name = name.clone();
+                        let api = api.clone();
                         async move { server.change(server.group.relocate(&name, &api).await) }
                     };
-                    let told = requester.ask_leader(&others, handle).await.ok_or("no leader answers")?;
-                    told.map_err(|error| error.to_string())
+                    let reply = requester.ask_leader(&others, handle).await.ok_or("no leader answers")?;
+                    reply.map_err(|error| error.to_string())
                 }
             }
         }));
         if setup.learning_servers {
-            let (group, introduced) = (Arc::clone(&group), Arc::clone(&introduced));
-            tasks.spawn(Search { group, others: requester, named, introduced }.run());
+            let group = Arc::clone(&group);
+            let peer_reports = Arc::clone(&peer_reports);
+            tasks.spawn(Search { group, others: requester, named, peer_reports }.run());
         }
-        Ok(Self { number, incarnation, group, disk, clock, leading, introduced, setup, tasks: Mutex::new(tasks) })
+        Ok(Self { number, incarnation, group, disk, clock, leading, peer_reports, setup, tasks: Mutex::new(tasks) })
     }
 
     /// Ends all tasks of the server, which was already disconnected from the network.
@@ -141,7 +147,7 @@ impl Server {
     /// Answers a Raft message of the server `from`, if this server knows it as a member of the group. There are no
     /// certificates here, so there is no key to compare.
     pub(crate) async fn answer(&self, from: &Name, message: &Message, body: Bytes) -> Result<Bytes, String> {
-        if !self.introduced.may_speak(&self.group, from, Timestamp::EPOCH, None).await {
+        if !self.peer_reports.may_speak(&self.group, from, Timestamp::EPOCH, None).await {
             return Err("this is for the servers of the group alone".into());
         }
         let answer = self.group.answer(message.rpc, &message.group, &message.to.name, body).await;

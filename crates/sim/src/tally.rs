@@ -31,7 +31,8 @@ pub struct Tally {
 impl Tally {
     /// Runs all `seeds` on this many threads. After a failure, the remaining seeds still run.
     pub fn of(seeds: Range<u64>, setup: Setup, threads: usize) -> Self {
-        let (next, tally) = (AtomicU64::new(seeds.start), Mutex::new(Self::default()));
+        let next = AtomicU64::new(seeds.start);
+        let tally = Mutex::new(Self::default());
         let work = || {
             loop {
                 let seed = next.fetch_add(1, Ordering::Relaxed);

@@ -7,11 +7,11 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(crate) struct Trace {
     start: Instant,
-    inner: Mutex<Inner>,
+    inner: Mutex<TraceState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct TraceState {
     hasher: blake3::Hasher,
     last: VecDeque<String>,
 }

@@ -32,7 +32,8 @@ impl Transport for SimTransport {
         if let Some(to) = self.hub.find(&message.to.api) {
             // The message is sent at once, and stays under way even if nobody waits for the answer any longer.
             if matches!(message.rpc, Rpc::Append | Rpc::Vote) && self.hub.network.duplicates() {
-                let (twice, again) = (transport.clone(), message.clone());
+                let twice = transport.clone();
+                let again = message.clone();
                 tokio::spawn(async move { drop(twice.deliver(to, again).await) });
             }
             tokio::spawn(async move {

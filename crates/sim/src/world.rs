@@ -150,7 +150,9 @@ impl World {
             setup: self.setup,
         };
         match Server::start(&self.hub, parameters).await {
-            Ok(server) => drop(self.hub.set_server(number, Some(Arc::new(server)))),
+            Ok(server) => {
+                self.hub.set_server(number, Some(Arc::new(server)));
+            }
             Err(reason) => self.hub.fail("servers start again", format!("{}: {reason}", server_name(number))),
         }
         self.hub.trace.note(format!("{} runs", server_name(number)));

@@ -16,10 +16,10 @@ fn threads() -> usize {
 fn whatever_fails_no_invariant_is_broken() {
     let tally = Tally::of(0..SEEDS, Setup::default(), threads());
     let hours = tally.virtual_ms as f64 / 3_600e3;
-    let said =
+    let message =
         format!("{} seeds, {hours:.1} virtual hours, {} commits, {:?}", tally.seeds, tally.commits, tally.faults);
     // Not captured by the test harness, so that every run shows the numbers.
-    writeln!(std::io::stderr(), "{said}").unwrap();
+    writeln!(std::io::stderr(), "{message}").unwrap();
     assert_eq!(tally.seeds, SEEDS);
     let failures: Vec<String> = tally.failures.iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{} of {SEEDS} seeds failed\n{}", failures.len(), failures.join("\n\n"));

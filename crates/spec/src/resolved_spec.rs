@@ -24,7 +24,8 @@ impl Spec {
     fn fill_in_names(&mut self) {
         let services: Vec<ServiceName> = self.services.keys().cloned().collect();
         let jobs: Vec<ServiceName> = self.jobs.keys().cloned().collect();
-        let (services, jobs) = (ServiceIndex::of(&services), ServiceIndex::of(&jobs));
+        let services = ServiceIndex::of(&services);
+        let jobs = ServiceIndex::of(&jobs);
         let of_services =
             self.services.iter_mut().map(|(name, service)| (name, &mut service.rules, &mut service.after));
         let of_jobs = self.jobs.iter_mut().map(|(name, job)| (name, &mut job.rules, &mut job.after));

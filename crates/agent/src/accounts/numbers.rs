@@ -100,7 +100,8 @@ impl Numbers {
 
     fn free(&self, service: &ServiceName, passwd: &Passwd) -> Option<u32> {
         let taken: BTreeSet<u32> = self.known.values().chain(&self.unknown).copied().collect();
-        let (first, count) = (*NUMBERS.start(), NUMBERS.end() - NUMBERS.start() + 1);
+        let first = *NUMBERS.start();
+        let count = NUMBERS.end() - NUMBERS.start() + 1;
         let hash = u32::from_str_radix(&Revision::of(service.name()).to_string()[..7], 16).unwrap_or(0);
         let mut candidates = (0..count).map(|step| first + (hash % count + step) % count);
         candidates.find(|number| !taken.contains(number) && !passwd.has_number(*number))

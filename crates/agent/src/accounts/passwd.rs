@@ -65,7 +65,8 @@ impl Passwd {
     fn groups_of(&self, user: &str) -> Vec<u32> {
         let group = |line: &str| {
             let mut fields = line.split(':').skip(2);
-            let (number, members) = (fields.next()?.parse().ok()?, fields.next()?);
+            let number = fields.next()?.parse().ok()?;
+            let members = fields.next()?;
             members.split(',').any(|member| member.trim() == user).then_some(number)
         };
         self.groups.lines().filter_map(group).collect()

@@ -71,9 +71,11 @@ impl Host {
             File::options().create(true).append(true).open(&path)?;
             fs::canonicalize(path)
         };
-        let (input, input_apart) = (file("activation-input")?, file("activation-input-apart")?);
+        let input = file("activation-input")?;
+        let input_apart = file("activation-input-apart")?;
         orphans::end(&input);
-        let (root, switch_output) = (data.join("activation-root"), data.join("activation-log"));
+        let root = data.join("activation-root");
+        let switch_output = data.join("activation-log");
         Ok(Self { config, root, exchange: None, input, input_apart, switch_output })
     }
 

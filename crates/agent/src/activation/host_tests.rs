@@ -46,8 +46,8 @@ impl FakeHost {
         let laid_out =
             Command::new("sh").args(["-c", SCRIPT, "host.sh"]).arg(root.path()).args(systems).output().unwrap();
         assert!(laid_out.status.success(), "{}", String::from_utf8_lossy(&laid_out.stderr));
-        let told = String::from_utf8(laid_out.stdout).unwrap();
-        let mut environment: BTreeMap<String, String> = told
+        let reported = String::from_utf8(laid_out.stdout).unwrap();
+        let mut environment: BTreeMap<String, String> = reported
             .lines()
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (name.into(), value.into()))
@@ -103,8 +103,8 @@ impl FakeHost {
         let activation = Activation::open(config, &data).unwrap();
         let (input, to_go_by) = watch::channel(ActivationInput::default());
         let (contact, contacts) = watch::channel(Uptime::START);
-        let (told, reports) = watch::channel(SystemReport::default());
-        let task = tokio::spawn(activation.run(to_go_by, contacts, told));
+        let (reported, reports) = watch::channel(SystemReport::default());
+        let task = tokio::spawn(activation.run(to_go_by, contacts, reported));
         Running { input, contact, reports, task }
     }
 

@@ -57,7 +57,7 @@ pub struct Activation {
     /// The progress of the confirmation, or the reason why the node is not well.
     confirmation: String,
     /// The last result of the base's health check, and the time of that check.
-    last_check: Option<(Instant, Result<(), Unwell>)>,
+    last_check: Option<(Instant, Result<(), NodeProblem>)>,
     /// The time at which the node was last switched back to its system.
     corrected: Option<Instant>,
     drift: Vec<String>,
@@ -274,7 +274,7 @@ impl Activation {
     }
 
     /// Runs the health check of the node's base if it is due, and returns the latest result.
-    async fn check_health(&mut self, health: &Health) -> Result<(), Unwell> {
+    async fn check_health(&mut self, health: &Health) -> Result<(), NodeProblem> {
         let Probe::Exec { command } = &health.probe else { return Ok(()) };
         if let Some((checked, result)) = &self.last_check
             && checked.elapsed() < health.interval.duration()
@@ -283,7 +283,7 @@ impl Activation {
         }
         let result = match self.host.run(command, health.timeout.duration()).await {
             Ok(_) => Ok(()),
-            Err(error) => Err(Unwell::Check(error.to_string())),
+            Err(error) => Err(NodeProblem::Check(error.to_string())),
         };
         self.last_check = Some((Instant::now(), result.clone()));
         result
@@ -338,20 +338,20 @@ impl Activation {
 }
 
 /// Checks that a server answers, and that the replicas that were healthy before are healthy again.
-fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock: &Clock) -> Result<(), Unwell> {
+fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock: &Clock) -> Result<(), NodeProblem> {
     if contact < attempt.since || clock.uptime - contact > CONTACT {
-        return Err(Unwell::NoServer);
+        return Err(NodeProblem::NoServer);
     }
     let mut planned = attempt.healthy_before.iter().filter(|replica| input.planned.contains(replica));
     match planned.find(|replica| !input.healthy.contains(replica)) {
-        Some(replica) => Err(Unwell::Replica(replica.clone())),
+        Some(replica) => Err(NodeProblem::Replica(replica.clone())),
         None => Ok(()),
     }
 }
 
 /// The reason why a node is not well after a change.
 #[derive(Debug, Clone, thiserror::Error)]
-enum Unwell {
+enum NodeProblem {
     #[error("no server answers")]
     NoServer,
     #[error("{0} does not do well, and did before")]

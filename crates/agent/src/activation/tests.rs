@@ -79,7 +79,9 @@ impl Model {
 
     fn carry_out(&mut self, action: &MachineChange) {
         match action {
-            MachineChange::Fetch(path) => drop(self.has.insert(path.clone())),
+            MachineChange::Fetch(path) => {
+                self.has.insert(path.clone());
+            }
             MachineChange::Verify(path) => assert!(self.has.contains(path)),
             MachineChange::SetProfile(path) => {
                 assert!(self.has.contains(path), "only what is there is named");

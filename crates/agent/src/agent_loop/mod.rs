@@ -39,7 +39,7 @@ use self::tasks::Tasks;
 use crate::AgentConfig;
 use crate::activation::Activation;
 use crate::cgroup::Groups;
-use crate::core::{Action, Found, Moment, NodeState, Wanted, decide};
+use crate::core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
@@ -132,7 +132,7 @@ impl AgentLoop {
     pub(crate) async fn adopt(&mut self) -> io::Result<()> {
         for (id, home) in self.launcher.home.known_replicas()? {
             let Adopted { found, order, running } = adopt(&id, &home).await;
-            let is_starting = matches!(found, Found::Starting { .. });
+            let is_starting = matches!(found, InitialState::Starting { .. });
             self.state.adopt(id.clone(), found, self.now());
             let Some(order) = order else { continue };
             let mut run = Run::new(Arc::new(order), home);
@@ -280,9 +280,9 @@ impl AgentLoop {
         loop {
             let now = self.now();
             let wanted = match self.generation.plan() {
-                _ if self.stopping => Wanted::Stopped,
-                Some(plan) => Wanted::Plan(plan),
-                None => Wanted::Unknown,
+                _ if self.stopping => NodeTarget::Stopped,
+                Some(plan) => NodeTarget::Plan(plan),
+                None => NodeTarget::Unknown,
             };
             let (actions, next) = decide(wanted, &mut self.state, now);
             if actions.is_empty() {

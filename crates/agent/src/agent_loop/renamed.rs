@@ -41,7 +41,8 @@ impl AgentLoop {
         // The process still reads the endpoints of the services that it uses at the former paths.
         let unit = self.generation.plan().and_then(|plan| plan.units.get(&planned.revision));
         for used in unit.into_iter().flat_map(|planned| &planned.unit.uses) {
-            let (before, now) = (home.endpoints_of(&from.service, used), home.endpoints_of(&to.service, used));
+            let before = home.endpoints_of(&from.service, used);
+            let now = home.endpoints_of(&to.service, used);
             if !before.exists()
                 && let Err(error) = symlink(now, &before)
             {

@@ -51,8 +51,10 @@ impl Renderer {
     /// Renders the templates of a replica in a process of their own. The loop gets the result as [`AgentEvent::FilesRendered`].
     pub(super) fn render(&mut self, id: &ReplicaId, drafts: Drafts, purpose: RenderPurpose, tasks: &mut Tasks) {
         self.busy.insert(id.clone());
-        let (slots, worker) = (Arc::clone(&self.slots), self.worker.clone());
-        let (id, rendered_from) = (id.clone(), drafts.revision());
+        let slots = Arc::clone(&self.slots);
+        let worker = self.worker.clone();
+        let id = id.clone();
+        let rendered_from = drafts.revision();
         tasks.spawn(async move {
             // The semaphore is never closed.
             let _slot = slots.acquire().await;

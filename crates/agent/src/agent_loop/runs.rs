@@ -103,7 +103,9 @@ impl Runs {
 
     /// Waits for the end of a run that an earlier agent has started, and reports it.
     pub(super) fn await_end(&self, run: &Run, process: Process, mut watch: RunWatch, tasks: &mut Tasks) {
-        let (order, home, mounter) = (Arc::clone(&run.order), run.home.clone(), self.mounter.clone());
+        let order = Arc::clone(&run.order);
+        let home = run.home.clone();
+        let mounter = self.mounter.clone();
         tasks.spawn(async move {
             let (outcome, exit) = await_end(&home, &order, &process, &mut watch).await;
             unmount(&mounter, &order).await;
@@ -114,7 +116,8 @@ impl Runs {
     /// Continues a run whose units an earlier agent began to start.
     pub(super) fn resume_start(&self, run: &Run, tasks: &mut Tasks) {
         let Some(units) = run.order.units.clone() else { return };
-        let (order, home) = (Arc::clone(&run.order), run.home.clone());
+        let order = Arc::clone(&run.order);
+        let home = run.home.clone();
         let started = async move { systemd::await_start(&home, &order, &units).await };
         self.follow(run, started, tasks);
     }
@@ -146,11 +149,14 @@ impl Runs {
         if let (None, Some(before)) = (&order.units, &before) {
             before.uninstall();
         }
-        let (mounter, shim, id) = (self.mounter.clone(), self.shim.clone(), order.replica.clone());
+        let mounter = self.mounter.clone();
+        let shim = self.shim.clone();
+        let id = order.replica.clone();
         let started = async move {
             mounter.mount(&order.mounts).await.map_err(NotStarted::for_now)?;
             change_owner_of_folders(&order).await.map_err(NotStarted::for_now)?;
-            let (folder, has_tmp) = (home.clone(), order.surroundings.private_tmp);
+            let folder = home.clone();
+            let has_tmp = order.surroundings.private_tmp;
             let renewed = spawn_blocking(move || renew_private_tmp(&folder, has_tmp)).await;
             renewed
                 .map_err(io::Error::other)
@@ -169,8 +175,10 @@ impl Runs {
         started: impl Future<Output = Result<(Process, RunWatch), NotStarted>> + Send + 'static,
         tasks: &mut Tasks,
     ) {
-        let (order, home) = (Arc::clone(&run.order), run.home.clone());
-        let (mounter, events) = (self.mounter.clone(), tasks.events());
+        let order = Arc::clone(&run.order);
+        let home = run.home.clone();
+        let mounter = self.mounter.clone();
+        let events = tasks.events();
         tasks.spawn(async move {
             let last = match started.await {
                 Ok((process, mut watch)) => {

@@ -104,7 +104,8 @@ impl AgentLoop {
     /// Starts all tasks that communicate with the servers and with other nodes. `alarm` is the timer for heartbeats.
     pub(super) fn connect(&mut self, listeners: Listeners, alarm: Alarm) -> ServerLink {
         let Listeners { listener, api, cache } = listeners;
-        let (security, configured) = (self.config.security.clone(), self.config.servers.clone());
+        let security = self.config.security.clone();
+        let configured = self.config.servers.clone();
         let urls = security.keyring().map_or_else(|| configured.clone(), |keyring| keyring.content().urls(&configured));
         let servers = Servers::new(&urls, &security);
         let exchange = self.exchange(&servers);
@@ -181,8 +182,10 @@ impl AgentLoop {
 
     /// Returns the exchange of closures and packages with other nodes.
     fn exchange(&self, servers: &Servers) -> Arc<Exchange> {
-        let (node, sources) = (self.config.node.clone(), self.config.sources.clone());
-        let (security, config) = (self.config.security.clone(), self.config.exchange.as_ref());
+        let node = self.config.node.clone();
+        let sources = self.config.sources.clone();
+        let security = self.config.security.clone();
+        let config = self.config.exchange.as_ref();
         Exchange::new(node, servers.clone(), sources, security, config, &self.launcher.home)
     }
 

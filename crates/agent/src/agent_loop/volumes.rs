@@ -30,7 +30,8 @@ impl AgentLoop {
 
     /// Returns the volumes that a replica has on the node's disk; `None` if it has none.
     fn replica_volumes(&self, plan: &NodePlan, id: &ReplicaId) -> Option<ReplicaVolumes> {
-        let (replica, unit) = (plan.replicas.get(id)?, &plan.unit(id)?.unit);
+        let replica = plan.replicas.get(id)?;
+        let unit = &plan.unit(id)?.unit;
         let own = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
         let names: Vec<String> = own.map(|(name, _)| name.to_string()).collect();
         let folder = self.launcher.home.volumes_used(id, unit.once, &Incarnation::of(plan, replica));
@@ -41,7 +42,8 @@ impl AgentLoop {
     pub(super) fn waiting_for_volumes(&self) -> BTreeMap<ReplicaId, String> {
         let Some(plan) = self.generation.plan() else { return BTreeMap::new() };
         let wait = |id: &ReplicaId| {
-            let (replica, unit) = (plan.replicas.get(id)?, &plan.unit(id)?.unit);
+            let replica = plan.replicas.get(id)?;
+            let unit = &plan.unit(id)?.unit;
             let folder = replica.folder.as_ref().filter(|_| unit.is_tied())?;
             let lock = volume_lock(&self.launcher.home.volume_folder(folder));
             let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());

@@ -32,14 +32,14 @@ pub(super) struct LogLines {
     inode: u64,
     end: u64,
     /// The beginning of a line whose end has not been read yet.
-    unfinished: Option<Unfinished>,
+    unfinished: Option<PartialLine>,
     /// The last time at which all output had been read.
     caught_up: Option<Timestamp>,
 }
 
 /// The lines that one step has found.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct FoundLines {
     /// The lines in the requested form. They can be missing although more lines follow.
     pub(super) text: Vec<u8>,
     /// True if there is no more output yet.
@@ -47,14 +47,14 @@ pub(super) struct Batch {
 }
 
 #[derive(Debug)]
-struct Unfinished {
-    begin: Begin,
+struct PartialLine {
+    begin: LineStart,
     bytes: Vec<u8>,
 }
 
 /// The beginning of a line.
 #[derive(Debug, Clone, Copy)]
-struct Begin {
+struct LineStart {
     at: Option<Timestamp>,
     /// The number of logs that come after the one with this line.
     later: usize,
@@ -90,7 +90,7 @@ impl LineFilter {
         self.since.is_none() && self.until.is_none() && self.grep.is_none()
     }
 
-    fn admits(&self, begin: &Begin, line: &[u8]) -> bool {
+    fn admits(&self, begin: &LineStart, line: &[u8]) -> bool {
         self.since.is_none_or(|since| begin.at.unwrap_or(begin.changed) >= since)
             && self.until.is_none_or(|until| begin.at.is_none_or(|at| at < until))
             && self.grep.as_ref().is_none_or(|grep| grep.is_match(line))
@@ -121,9 +121,9 @@ impl LogLines {
         }
         let lines = usize::try_from(lines).unwrap_or(Self::TAIL).min(Self::TAIL);
         let begun = since_1970();
-        let mut last: VecDeque<Begin> = VecDeque::new();
+        let mut last: VecDeque<LineStart> = VecDeque::new();
         let mut scan = Self::open(paths.clone(), filter.clone())?;
-        let mut note = |begin: &Begin, _: &[u8]| {
+        let mut note = |begin: &LineStart, _: &[u8]| {
             last.push_back(*begin);
             if last.len() > lines {
                 last.pop_front();
@@ -131,7 +131,7 @@ impl LogLines {
         };
         // A program may write faster than its log can be searched.
         while scan.step(&mut note)? && scan.times.latest().is_none_or(|at| at <= begun) {}
-        if let Some(Unfinished { begin, bytes }) = &scan.unfinished
+        if let Some(PartialLine { begin, bytes }) = &scan.unfinished
             && filter.admits(begin, bytes)
         {
             note(begin, bytes);
@@ -148,8 +148,8 @@ impl LogLines {
     }
 
     /// Returns the next lines, each with its time if `timed` is true.
-    pub(super) fn next(&mut self, timed: bool) -> io::Result<Batch> {
-        let mut batch = Batch::default();
+    pub(super) fn next(&mut self, timed: bool) -> io::Result<FoundLines> {
+        let mut batch = FoundLines::default();
         for _ in 0..Self::PIECES {
             if !self.step(|begin, line| write(&mut batch.text, begin, line, timed))? {
                 batch.is_end = true;
@@ -169,8 +169,8 @@ impl LogLines {
         text
     }
 
-    fn end_line(&mut self, mut found: impl FnMut(&Begin, &[u8])) {
-        if let Some(Unfinished { begin, bytes }) = self.unfinished.take()
+    fn end_line(&mut self, mut found: impl FnMut(&LineStart, &[u8])) {
+        if let Some(PartialLine { begin, bytes }) = self.unfinished.take()
             && self.filter.admits(&begin, &bytes)
         {
             found(&begin, &bytes);
@@ -178,7 +178,7 @@ impl LogLines {
     }
 
     /// Reads one piece, and calls `found` for each line that the filter admits. Returns false if there is no more output yet.
-    fn step(&mut self, mut found: impl FnMut(&Begin, &[u8])) -> io::Result<bool> {
+    fn step(&mut self, mut found: impl FnMut(&LineStart, &[u8])) -> io::Result<bool> {
         let piece = self.reader.next()?;
         if piece.bytes.is_empty() {
             let Some(next) = self.later.pop_front() else {
@@ -192,7 +192,7 @@ impl LogLines {
         self.find_times(&piece);
         let mut position = piece.start;
         for part in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
-            let begin = Begin {
+            let begin = LineStart {
                 // Output that came after everything had been read is newer than that, also if its log has no exact times.
                 at: self.times.at(position).max(self.caught_up),
                 later: self.later.len(),
@@ -207,7 +207,7 @@ impl LogLines {
                         found(&begin, line);
                     }
                 }
-                (None, None) => self.unfinished = Some(Unfinished { begin, bytes: part.to_vec() }),
+                (None, None) => self.unfinished = Some(PartialLine { begin, bytes: part.to_vec() }),
                 (end, Some(unfinished)) => {
                     unfinished.bytes.extend_from_slice(end.unwrap_or(part));
                     if end.is_some() || unfinished.bytes.len() >= LogEntry::LONGEST {
@@ -230,7 +230,7 @@ impl LogLines {
     }
 }
 
-fn write(text: &mut Vec<u8>, begin: &Begin, line: &[u8], timed: bool) {
+fn write(text: &mut Vec<u8>, begin: &LineStart, line: &[u8], timed: bool) {
     if timed {
         LogEntry::Line { at: begin.at, text: line }.write(text);
     } else {

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-use super::log_lines::{Batch, LineFilter, LogLines};
+use super::log_lines::{FoundLines, LineFilter, LogLines};
 use super::logs::LogReader;
 use super::routes::error_response;
 use crate::data::Home;
@@ -150,7 +150,7 @@ impl LineStream {
     async fn next(mut self, mut lines: LogLines) -> io::Result<Option<(Bytes, Option<(LogLines, Self)>)>> {
         let timed = self.timed;
         loop {
-            let Batch { mut text, is_end } = {
+            let FoundLines { mut text, is_end } = {
                 let read = move || {
                     let batch = lines.next(timed)?;
                     Ok((batch, lines))

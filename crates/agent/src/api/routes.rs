@@ -115,7 +115,8 @@ async fn remove_volumes_in(home: Home, folder: PathBuf) -> Response {
 async fn volume_size(State(home): State<Home>, Path(folder): Path<VolumeFolder>) -> Response {
     let measure = move || {
         let disk = statvfs(home.root())?;
-        let (volumes, folder) = (home.volumes(), folder.as_str());
+        let volumes = home.volumes();
+        let folder = folder.as_str();
         let size = if volumes.join(folder).exists() { size_of(&volumes, &[folder], MEASURING)? } else { 0 };
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         Ok::<_, std::io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(free) })

@@ -49,7 +49,8 @@ impl Groups {
                 None
             }
         };
-        let (memory, cpu) = (take(own.memory, "memory"), take(own.cpu, "cpu"));
+        let memory = take(own.memory, "memory");
+        let cpu = take(own.cpu, "cpu");
         let unlimited = match (&memory, &cpu) {
             (None, None) => Some("memory and CPU limits are"),
             (None, Some(_)) => Some("memory limits are"),

@@ -54,7 +54,8 @@ impl<'a> CgroupMount<'a> {
         let (place, what) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
         let mut what = what.split(' ');
-        let (root, point) = (place.next()?, unescape(place.next()?));
+        let root = place.next()?;
+        let point = unescape(place.next()?);
         Some(Self { root, point, kind: what.next()?, controllers: what.nth(1)? })
     }
 

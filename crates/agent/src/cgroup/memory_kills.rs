@@ -32,7 +32,8 @@ pub(crate) fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
     const RECORDS: usize = 100_000;
     let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
     let mut log = fs::OpenOptions::new().read(true).custom_flags(flags).open("/dev/kmsg").ok()?;
-    let (mut buffer, mut last) = ([0; RECORD], None);
+    let mut buffer = [0; RECORD];
+    let mut last = None;
     for _ in 0..RECORDS {
         match log.read(&mut buffer) {
             Ok(length @ 1..) => last = killed_in(&String::from_utf8_lossy(&buffer[..length]), groups).or(last),

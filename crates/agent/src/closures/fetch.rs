@@ -89,7 +89,8 @@ impl ClosureFetcher {
         if path.is_package() {
             return (self.fetch_package(path).await.map_err(FetchError::Package), Vec::new());
         }
-        let (mut came_from_peers, mut peer_problems) = (false, Vec::new());
+        let mut came_from_peers = false;
+        let mut peer_problems = Vec::new();
         let is_present = Path::new(&self.nix.physical(path.as_str())).exists();
         if !is_present && let Some(cache) = self.exchange.open(path).await {
             let fetched = self.realise(nix, path, cache.sources().clone()).await;
@@ -108,7 +109,8 @@ impl ClosureFetcher {
 
     /// Fetches and unpacks a package, unless that has been done before.
     async fn fetch_package(&self, path: &StorePath) -> Result<(), String> {
-        let (packages, name) = (self.packages.clone(), path.base_name().to_owned());
+        let packages = self.packages.clone();
+        let name = path.base_name().to_owned();
         if packages.path(&name).exists() {
             return Ok(());
         }
@@ -130,7 +132,9 @@ impl ClosureFetcher {
     }
 
     async fn realise(&self, nix: &mut Option<Nix>, path: &StorePath, sources: Sources) -> Result<(), FetchError> {
-        let (known, config, path) = (nix.clone(), self.nix.clone(), path.clone());
+        let known = nix.clone();
+        let config = self.nix.clone();
+        let path = path.clone();
         let root = self.folder.join(path.base_name());
         let fetched = spawn_blocking(move || {
             let found = match known {

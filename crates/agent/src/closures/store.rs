@@ -35,7 +35,9 @@ pub(crate) fn planned_closures(plan: &NodePlan) -> BTreeSet<StorePath> {
 
 impl Closures {
     pub(crate) fn new(folder: PathBuf, packages: UnpackedPackages) -> Self {
-        let (present, failures, peer_problems) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+        let present = BTreeSet::new();
+        let failures = BTreeMap::new();
+        let peer_problems = Vec::new();
         Self { folder, packages, present, failures, peer_problems }
     }
 

@@ -22,7 +22,7 @@ pub(crate) enum Action {
 
 /// The target state of the whole node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Wanted<'a> {
+pub(crate) enum NodeTarget<'a> {
     /// No plan is known: running replicas go on, and nothing is started.
     Unknown,
     /// The replicas of this plan run.
@@ -33,7 +33,7 @@ pub(crate) enum Wanted<'a> {
 
 /// The target state of one replica.
 #[derive(Clone, Copy)]
-enum Target<'a> {
+enum ReplicaTarget<'a> {
     Unknown,
     /// The replica runs as planned.
     This(&'a NodePlan, &'a PlannedReplica, &'a Unit),
@@ -43,14 +43,14 @@ enum Target<'a> {
     Gone,
 }
 
-impl<'a> Wanted<'a> {
-    fn target(self, id: &ReplicaId) -> Target<'a> {
+impl<'a> NodeTarget<'a> {
+    fn target(self, id: &ReplicaId) -> ReplicaTarget<'a> {
         match self {
-            Self::Unknown => Target::Unknown,
-            Self::Stopped => Target::Stopped,
+            Self::Unknown => ReplicaTarget::Unknown,
+            Self::Stopped => ReplicaTarget::Stopped,
             Self::Plan(plan) => match (plan.replicas.get(id), plan.unit(id)) {
-                (Some(replica), Some(planned)) => Target::This(plan, replica, &planned.unit),
-                _ => Target::Gone,
+                (Some(replica), Some(planned)) => ReplicaTarget::This(plan, replica, &planned.unit),
+                _ => ReplicaTarget::Gone,
             },
         }
     }
@@ -59,8 +59,8 @@ impl<'a> Wanted<'a> {
 /// Returns the actions to carry out now, and the time to call this again if nothing happens before.
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
-pub(crate) fn decide(wanted: Wanted<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
-    if let Wanted::Plan(plan) = wanted {
+pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
+    if let NodeTarget::Plan(plan) = wanted {
         for id in plan.replicas.keys().filter(|id| plan.unit(id).is_some()) {
             if !state.replicas.contains_key(id) {
                 state.replicas.insert(id.clone(), Replica::new(now));
@@ -70,14 +70,15 @@ pub(crate) fn decide(wanted: Wanted<'_>, state: &mut NodeState, now: Moment) -> 
     let mut actions = Vec::new();
     let mut next: Option<Moment> = None;
     for (id, replica) in &mut state.replicas {
-        let (waits, is_held) = (state.waiting.contains_key(id), state.held.contains_key(id));
+        let waits = state.waiting.contains_key(id);
+        let is_held = state.held.contains_key(id);
         let target = match wanted.target(id) {
-            Target::This(..) if is_held => Target::Held,
+            ReplicaTarget::This(..) if is_held => ReplicaTarget::Held,
             target => target,
         };
         let action = step(id, replica, target, waits, &state.timings, state.fence, now);
         if !matches!(action, Some(Action::Remove { .. })) {
-            let unit = if let Target::This(_, _, unit) = target { Some(unit) } else { None };
+            let unit = if let ReplicaTarget::This(_, _, unit) = target { Some(unit) } else { None };
             // No timer is needed: the agent is woken when the lease is renewed.
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
             let is_blocked = replica.is_down() && (waits || is_held || is_fenced);
@@ -99,7 +100,7 @@ pub(crate) fn decide(wanted: Wanted<'_>, state: &mut NodeState, now: Moment) -> 
 fn step(
     id: &ReplicaId,
     replica: &mut Replica,
-    target: Target<'_>,
+    target: ReplicaTarget<'_>,
     waits: bool,
     timings: &Timings,
     fence: Moment,
@@ -108,14 +109,14 @@ fn step(
     let has_begun = replica.has_begun();
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
-        Target::This(_, _, unit) if unit.once && has_begun => false,
+        ReplicaTarget::This(_, _, unit) if unit.once && has_begun => false,
         // The running process goes on as long as its successor cannot be started.
-        Target::This(..) if waits && !replica.is_down() => false,
-        Target::This(plan, wanted, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, wanted)),
-        Target::Unknown => false,
-        Target::Stopped | Target::Held | Target::Gone => true,
+        ReplicaTarget::This(..) if waits && !replica.is_down() => false,
+        ReplicaTarget::This(plan, wanted, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, wanted)),
+        ReplicaTarget::Unknown => false,
+        ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,
     };
-    if let Target::This(_, _, unit) = target
+    if let ReplicaTarget::This(_, _, unit) = target
         && !other
     {
         replica.follow(unit);
@@ -139,13 +140,13 @@ fn step(
         }
         (Phase::Up { .. }, target) if other => {
             // An agent that shuts down ends its replicas at once, without draining them.
-            if !matches!(target, Target::Stopped) && !replica.begin_drain(now) {
+            if !matches!(target, ReplicaTarget::Stopped) && !replica.begin_drain(now) {
                 return None;
             }
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { .. }, Target::This(..)) if replica.must_restart && !waits => {
+        (Phase::Up { .. }, ReplicaTarget::This(..)) if replica.must_restart && !waits => {
             replica.must_restart = false;
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
@@ -154,21 +155,21 @@ fn step(
             replica.stop(true, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { health, .. }, Target::This(_, _, unit)) => {
+        (Phase::Up { health, .. }, ReplicaTarget::This(_, _, unit)) => {
             let is_due = health.advance(unit.health.as_ref(), timings, now);
             replica.cancel_drain();
             let health = unit.health.as_ref().filter(|_| is_due)?;
             Some(Action::Probe { id: id.clone(), health: health.clone() })
         }
-        (Phase::Down { .. }, Target::This(plan, wanted, unit)) if unit.once && has_begun => {
+        (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, unit)) if unit.once && has_begun => {
             replica.fail_unknown_job(Incarnation::of(plan, wanted));
             None
         }
-        (Phase::Down { .. }, Target::This(plan, wanted, _)) if waits => {
+        (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, _)) if waits => {
             replica.waiting_for = Some(Incarnation::of(plan, wanted));
             None
         }
-        (Phase::Down { due, .. }, Target::This(plan, wanted, unit)) => {
+        (Phase::Down { due, .. }, ReplicaTarget::This(plan, wanted, unit)) => {
             if (!other && due.is_none_or(|due| due > now)) || (unit.is_singleton() && fence <= now) {
                 return None;
             }
@@ -176,19 +177,19 @@ fn step(
             replica.start(incarnation.clone(), unit);
             Some(Action::Start { id: id.clone(), incarnation })
         }
-        (Phase::Down { .. }, Target::Gone) => Some(Action::Remove { id: id.clone() }),
+        (Phase::Down { .. }, ReplicaTarget::Gone) => Some(Action::Remove { id: id.clone() }),
         (Phase::Up { .. } | Phase::Down { .. }, _) => None,
     }
 }
 
 /// Returns when a replica needs the next step if no event comes before.
-fn due(replica: &Replica, unit: Option<&Unit>, wanted: Wanted<'_>, timings: &Timings) -> Option<Moment> {
+fn due(replica: &Replica, unit: Option<&Unit>, wanted: NodeTarget<'_>, timings: &Timings) -> Option<Moment> {
     match &replica.phase {
         Phase::Starting { again } => *again,
         Phase::Ending { kill_at, .. } => Some(*kill_at),
         Phase::Up { .. } if replica.drained_at().is_some() => replica.drained_at(),
         Phase::Up { health, .. } => health.due(unit?.health.as_ref(), timings),
         Phase::Down { .. } if replica.is_done() => None,
-        Phase::Down { due, .. } => due.filter(|_| matches!(wanted, Wanted::Plan(_))),
+        Phase::Down { due, .. } => due.filter(|_| matches!(wanted, NodeTarget::Plan(_))),
     }
 }

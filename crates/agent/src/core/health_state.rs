@@ -140,7 +140,8 @@ impl HealthState {
 
     /// Returns the time of the next check: soon after the last one at first, then once per interval.
     fn next(&self, health: &Health, now: Moment) -> Moment {
-        let (gap, interval) = (self.gap(health, now), health.interval.duration());
+        let gap = self.gap(health, now);
+        let interval = health.interval.duration();
         let latest = self.last_check + gap;
         if gap < interval { latest } else { align_down(latest, interval) }
     }

@@ -16,10 +16,10 @@ use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
 pub use backoff::Timings;
-pub(crate) use decide::{Action, Wanted, decide};
+pub(crate) use decide::{Action, NodeTarget, decide};
 pub(crate) use health_state::CheckResult;
 pub(crate) use node_state::NodeState;
-pub(crate) use replica::{Event, Found, drain};
+pub(crate) use replica::{Event, InitialState, drain};
 
 /// A point in time, as the duration since a fixed start.
 pub(crate) type Moment = Duration;

@@ -5,7 +5,7 @@ use icefield_plan::ReplicaId;
 use icefield_spec::{Millis, Revision};
 
 use super::replica::{Phase, Replica};
-use super::{Event, Found, Moment, Timings};
+use super::{Event, InitialState, Moment, Timings};
 
 /// The state of all replicas on this node, as the agent knows it.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ impl NodeState {
     }
 
     /// Adds a replica in the state in which an earlier agent left it.
-    pub(crate) fn adopt(&mut self, id: ReplicaId, found: Found, now: Moment) {
+    pub(crate) fn adopt(&mut self, id: ReplicaId, found: InitialState, now: Moment) {
         self.replicas.insert(id, Replica::found(found, now));
     }
 
@@ -97,8 +97,12 @@ impl NodeState {
     /// Sets or clears a message about a running replica.
     pub(crate) fn set_message(&mut self, id: &ReplicaId, message: Option<String>) {
         match message {
-            Some(message) => drop(self.messages.insert(id.clone(), message)),
-            None => drop(self.messages.remove(id)),
+            Some(message) => {
+                self.messages.insert(id.clone(), message);
+            }
+            None => {
+                self.messages.remove(id);
+            }
         }
     }
 
@@ -137,11 +141,14 @@ impl NodeState {
 
     /// Returns a report on every replica, with the moment at which its state began. `ReplicaReport::since` is left at zero.
     pub(crate) fn report(&mut self, now: Moment) -> Vec<(Moment, ReplicaReport)> {
-        let (held, waiting, messages) = (&self.held, &self.waiting, &self.messages);
+        let held = &self.held;
+        let waiting = &self.waiting;
+        let messages = &self.messages;
         let report = |(id, replica): (&ReplicaId, &mut Replica)| {
             let waits_for = held.get(id).or_else(|| waiting.get(id));
             let incarnation = replica.incarnation.as_ref().or(replica.waiting_for.as_ref())?;
-            let (revision, restart) = (incarnation.revision, incarnation.restart);
+            let revision = incarnation.revision;
+            let restart = incarnation.restart;
             let since = replica.since(now);
             let report = ReplicaReport {
                 replica: id.clone(),

@@ -81,7 +81,7 @@ pub(super) enum Phase {
 
 /// The state in which a starting agent finds a replica.
 #[derive(Debug, Clone)]
-pub(crate) enum Found {
+pub(crate) enum InitialState {
     /// The replica runs.
     Running {
         incarnation: Incarnation,
@@ -135,26 +135,36 @@ impl Replica {
         }
     }
 
-    pub(super) fn found(found: Found, now: Moment) -> Self {
+    pub(super) fn found(found: InitialState, now: Moment) -> Self {
         let new = Self::new(now);
         match found {
-            Found::NoRecord => Self { job: Some(JobProgress::Unknown), ..new },
-            Found::Running { incarnation, grace, drain, restarts, failures, pid, ran_for, was_healthy, once } => {
+            InitialState::NoRecord => Self { job: Some(JobProgress::Unknown), ..new },
+            InitialState::Running {
+                incarnation,
+                grace,
+                drain,
+                restarts,
+                failures,
+                pid,
+                ran_for,
+                was_healthy,
+                once,
+            } => {
                 let phase = Phase::Up { pid, health: HealthState::new(now, ran_for, was_healthy) };
                 let job = once.then_some(JobProgress::Begun);
                 let backoff = Backoff::after(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, job, ..new }
             }
-            Found::Starting { incarnation, grace, drain, restarts, failures } => {
+            InitialState::Starting { incarnation, grace, drain, restarts, failures } => {
                 let phase = Phase::Starting { again: None };
                 let backoff = Backoff::after(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, ..new }
             }
-            Found::Ended { incarnation, how, exit, once: true, .. } => {
+            InitialState::Ended { incarnation, how, exit, once: true, .. } => {
                 let job = Some(JobProgress::Done(exit));
                 Self { incarnation: Some(incarnation), last_end: Some(how), job, ..new }
             }
-            Found::Ended { incarnation, restarts, failures, how, .. } => {
+            InitialState::Ended { incarnation, restarts, failures, how, .. } => {
                 let phase = Phase::Down { due: Some(now), failed: true };
                 let restarts = restarts.saturating_add(1);
                 let mut backoff = Backoff::after(failures);
@@ -299,7 +309,8 @@ impl Replica {
     /// Begins to end the process, because it failed or is no longer wanted.
     pub(super) fn stop(&mut self, failed: bool, timings: &Timings, now: Moment) {
         if let Phase::Up { pid, health } = &self.phase {
-            let (pid, failed) = (*pid, failed.then(|| health.was_healthy()));
+            let pid = *pid;
+            let failed = failed.then(|| health.was_healthy());
             if health.healthy_for(now).is_some_and(|time| time >= timings.reset_backoff_after) {
                 self.backoff.reset();
             }
@@ -336,7 +347,8 @@ impl Replica {
                 self.fail(how, proven, now);
             }
             (Event::Ended { .. }, Phase::Ending { failed: Some(proven), .. }) => {
-                let (proven, why) = (*proven, self.last_end.take().unwrap_or_default());
+                let proven = *proven;
+                let why = self.last_end.take().unwrap_or_default();
                 self.restarts = self.restarts.saturating_add(1);
                 self.fail(why, proven, now);
             }

@@ -42,7 +42,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 async fn watch(folder: PathBuf, full: watch::Sender<Option<FullDisk>>) {
     loop {
-        let (path, was_full) = (folder.clone(), full.borrow().is_some());
+        let path = folder.clone();
+        let was_full = full.borrow().is_some();
         // A file system that hangs must not block the heartbeats.
         let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
         let mut pause = LONGEST_PAUSE;

@@ -48,7 +48,8 @@ impl Discovery {
             tracing::warn!(%error, "the saved endpoints of services are ignored; a server sends new ones");
             None
         });
-        let (known, mut zone) = (known.unwrap_or_default(), Zone::new());
+        let known = known.unwrap_or_default();
+        let mut zone = Zone::new();
         if let Some(cluster) = &known.cluster {
             zone.set_cluster(cluster);
         }
@@ -68,7 +69,8 @@ impl Discovery {
     /// Follows the endpoints; never returns.
     pub(crate) async fn run(mut self, servers: Servers) {
         let mut mark = None;
-        let (mut failures, mut written) = (0, None::<Instant>);
+        let mut failures = 0;
+        let mut written = None::<Instant>;
         let mut is_written = true;
         'request: loop {
             let sent = Instant::now();

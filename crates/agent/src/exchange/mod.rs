@@ -91,7 +91,8 @@ impl Exchange {
         config: Option<&ExchangeConfig>,
         home: &Home,
     ) -> Arc<Self> {
-        let (folder, packages) = (home.fetching(), home.packages());
+        let folder = home.fetching();
+        let packages = home.packages();
         // Closures that an earlier agent was fetching are fetched from the beginning.
         if let Err(error) = fs::remove_dir_all(&folder)
             && error.kind() != io::ErrorKind::NotFound
@@ -108,7 +109,9 @@ impl Exchange {
         let trusted = sources.trusted_keys.iter().filter_map(parse).collect();
         let authorities = config.map(|config| config.authorities.clone()).unwrap_or_default();
         let peer_security = PeerSecurity::new(security, authorities);
-        let (downloads, not_ours, beginning) = (Mutex::default(), Mutex::default(), tokio::sync::Mutex::default());
+        let downloads = Mutex::default();
+        let not_ours = Mutex::default();
+        let beginning = tokio::sync::Mutex::default();
         Arc::new(Self {
             node,
             has_peers: config.is_some(),

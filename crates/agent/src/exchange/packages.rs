@@ -35,7 +35,8 @@ impl Exchange {
 
     /// Packs a package that is unpacked here again, for another node that asks for it.
     pub(super) async fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) {
-        let (folder, packages) = (self.packages.path(path.base_name()), Packages::over(Arc::clone(fetcher.folder())));
+        let folder = self.packages.path(path.base_name());
+        let packages = Packages::over(Arc::clone(fetcher.folder()));
         let packed =
             spawn_blocking(
                 move || if folder.exists() { packages.pack(&folder, &mut |_| true).map(drop) } else { Ok(()) },

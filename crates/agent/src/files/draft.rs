@@ -44,7 +44,8 @@ struct Template {
 /// Something is missing. The message names it, but reveals no content of the files.
 pub(crate) fn draft(unit: &Unit, context: &ReplicaContext<'_>, data: &FileData<'_>) -> Result<Drafts, NotStarted> {
     let variables = replica_variables(unit, context).map_err(NotStarted::for_good)?;
-    let (mut files, mut templates) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut templates = Vec::new();
     for (path, file) in &unit.files {
         let content = match &file.content {
             FileContent::Text { text } => text.clone().into_bytes(),

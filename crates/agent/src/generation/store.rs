@@ -112,7 +112,8 @@ impl GenerationStore {
         }
         let Some(own) = &self.newest else { return Ok(true) };
         if plan.cluster != own.plan.cluster {
-            let (offered, own) = (plan.cluster.clone(), own.plan.cluster.clone());
+            let offered = plan.cluster.clone();
+            let own = own.plan.cluster.clone();
             return Err(RefusalReason::OtherCluster { offered, own });
         }
         match offered.number.cmp(&own.number) {

@@ -73,7 +73,9 @@ impl LogSinks {
             let order = Order { sink: sink.clone(), secrets, is_last: false };
             match self.sinks.get(name) {
                 Some(running) => set(&running.order, order),
-                None => drop(self.sinks.insert(name.clone(), self.start(name, order))),
+                None => {
+                    self.sinks.insert(name.clone(), self.start(name, order));
+                }
             }
         }
         // The plan has no sink whose replicas have all left this node, but the end of their output must still be sent.

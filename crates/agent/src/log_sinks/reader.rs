@@ -128,7 +128,8 @@ impl Reader {
             return;
         };
         self.progress.replicas.insert(id.clone(), Position::new(&files, at, offset));
-        let (before, mut left) = (batch.lines.len(), Self::PIECE);
+        let before = batch.lines.len();
+        let mut left = Self::PIECE;
         while left > 0 && !batch.is_full() {
             let is_newest = at + 1 == files.len();
             let read = read_lines(&mut files[at], id, (offset, left), (is_newest, longest), batch);
@@ -142,7 +143,8 @@ impl Reader {
             }
             (at, offset) = (at + 1, 0);
         }
-        let (file, position) = (&files[at], Position::new(&files, at, offset));
+        let file = &files[at];
+        let position = Position::new(&files, at, offset);
         let is_all = at + 1 == files.len() && offset >= file.size;
         batch.is_partial |= !is_all;
         if batch.lines.len() > before {

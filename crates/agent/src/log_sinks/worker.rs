@@ -119,7 +119,8 @@ impl Worker {
 
     /// Reads the next batch on a thread that may wait for the disk.
     async fn read(&mut self, sink: &LogSink, longest: usize) -> Batch {
-        let (sink, mut reader) = (sink.clone(), self.reader.clone());
+        let sink = sink.clone();
+        let mut reader = self.reader.clone();
         match spawn_blocking(move || (reader.next(&sink, longest), reader)).await {
             Ok((batch, reader)) => {
                 self.reader = reader;

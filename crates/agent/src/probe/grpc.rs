@@ -15,14 +15,14 @@ use super::target::Target;
 use super::{CheckFailure, body, tls};
 
 /// The request of a check.
-pub(super) struct Asked<'a> {
+pub(super) struct GrpcRequest<'a> {
     pub(super) service: &'a str,
     pub(super) host: Option<&'a str>,
     pub(super) tls: Option<CheckTls>,
 }
 
 /// Asks a server whether it is serving.
-pub(super) async fn ask(target: &Target, asked: &Asked<'_>, authorities: &Path) -> Result<(), CheckFailure> {
+pub(super) async fn ask(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
     let address = target.to_string();
     let host = asked.host.unwrap_or(&address);
     let stream = target.connect().await?;
@@ -144,7 +144,7 @@ mod tests {
             });
             let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), respond).await;
         });
-        let asked = Asked { service, host: None, tls: None };
+        let asked = GrpcRequest { service, host: None, tls: None };
         ask(&target, &asked, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
     }
 

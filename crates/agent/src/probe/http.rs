@@ -15,7 +15,7 @@ use super::target::Target;
 use super::{CheckFailure, body, tls};
 
 /// A request of a check.
-struct Asked<'a> {
+struct HttpRequest<'a> {
     check: &'a HttpCheck,
     /// The value of the header `Host`.
     host: &'a str,
@@ -44,7 +44,7 @@ pub(super) async fn ask(
     let mut path = path.to_owned();
     let mut redirects = 0;
     loop {
-        let asked = Asked { check, host, path: &path };
+        let asked = HttpRequest { check, host, path: &path };
         let answer = request(target, &asked, authorities).await?;
         let is_redirect = check.follow && (300..400).contains(&answer.status);
         let next = answer.location.as_deref().filter(|_| is_redirect).and_then(|location| asked.redirected(location));
@@ -57,7 +57,7 @@ pub(super) async fn ask(
     }
 }
 
-async fn request(target: &Target, asked: &Asked<'_>, authorities: &Path) -> Result<Answer, CheckFailure> {
+async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -> Result<Answer, CheckFailure> {
     let stream = target.connect().await?;
     if let Some(tls) = asked.check.tls {
         let stream = tls::secure(stream, tls, asked.host, authorities, "http/1.1").await?;
@@ -77,7 +77,7 @@ async fn request(target: &Target, asked: &Asked<'_>, authorities: &Path) -> Resu
 const LONGEST_ANSWER: u64 = 256 << 10;
 
 /// Sends the request and reads the answer. Returns the connection, too.
-async fn exchange<S>(stream: S, asked: &Asked<'_>) -> Result<(Answer, S), CheckFailure>
+async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(Answer, S), CheckFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -110,7 +110,7 @@ async fn answer(mut sender: SendRequest<Empty<Bytes>>, request: Request<Empty<By
     Ok(Answer { status, location, body })
 }
 
-impl Asked<'_> {
+impl HttpRequest<'_> {
     /// Returns the request in words: `GET /health`.
     fn words(&self) -> String {
         format!("{} {}", self.check.method.as_str(), self.path)
@@ -229,8 +229,8 @@ mod tests {
     #[tokio::test]
     async fn nobody_there_is_bad() {
         let free = Target::from(TcpListener::bind(("127.0.0.1", 0)).await.unwrap().local_addr().unwrap());
-        let said = ask(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
-        assert!(said.starts_with(&format!("cannot connect to {free}: ")), "{said}");
+        let message = ask(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
+        assert!(message.starts_with(&format!("cannot connect to {free}: ")), "{message}");
     }
 
     #[tokio::test]

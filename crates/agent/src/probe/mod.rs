@@ -53,7 +53,7 @@ async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFai
         }
         Probe::Grpc { port, service, host, tls } => {
             let target = Target::new(incarnation, port).await?;
-            let asked = grpc::Asked { service, host: host.as_deref(), tls: *tls };
+            let asked = grpc::GrpcRequest { service, host: host.as_deref(), tls: *tls };
             timeout(limit, grpc::ask(&target, &asked, &replica.authorities)).await.map_err(too_late)?
         }
         Probe::Tcp { port } => {

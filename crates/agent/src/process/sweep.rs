@@ -75,7 +75,8 @@ fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
     for entry in all {
         children.entry(entry.parent).or_default().push(entry);
     }
-    let (mut found, mut parents) = (Vec::new(), vec![ancestor]);
+    let mut found = Vec::new();
+    let mut parents = vec![ancestor];
     while let Some(parent) = parents.pop() {
         for entry in children.remove(&parent).unwrap_or_default() {
             parents.push(entry.pid);

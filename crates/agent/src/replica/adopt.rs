@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::supervisor::{kill_leftovers, outcome};
 use super::watch::RunWatch;
 use crate::cgroup::Leftovers;
-use crate::core::Found;
+use crate::core::InitialState;
 use crate::data::{ReplicaHome, record};
 use crate::process::{Process, lock_holder};
 use crate::shim::{ProcessRecord, RunOrder};
@@ -17,7 +17,7 @@ use crate::time::since_1970;
 
 /// The state in which an earlier agent left a replica.
 pub(crate) struct Adopted {
-    pub(crate) found: Found,
+    pub(crate) found: InitialState,
     /// Its last run, if there is a usable record.
     pub(crate) order: Option<RunOrder>,
     /// Its process, if that still runs.
@@ -75,7 +75,7 @@ fn running(id: &ReplicaId, home: &ReplicaHome, order: &RunOrder, record: Process
     if supervisor(id, home) != Some(shim) {
         return None;
     }
-    let found = Found::Running {
+    let found = InitialState::Running {
         incarnation: order.incarnation.clone(),
         grace: order.stop_grace,
         drain: order.drain,
@@ -107,14 +107,14 @@ async fn ended(id: &ReplicaId, home: &ReplicaHome, order: Option<RunOrder>) -> A
             let how = "nothing is known of its end, which no agent has seen".to_owned();
             ended_as(order, how, Exit { code: None, took: Millis::default() })
         }
-        _ => Found::NoRecord,
+        _ => InitialState::NoRecord,
     };
     Adopted { found, order, running: None }
 }
 
-fn ended_as(order: &RunOrder, how: String, exit: Exit) -> Found {
+fn ended_as(order: &RunOrder, how: String, exit: Exit) -> InitialState {
     let RunOrder { incarnation, restarts, failures, once, .. } = order.clone();
-    Found::Ended { incarnation, restarts, failures, how, exit, once }
+    InitialState::Ended { incarnation, restarts, failures, how, exit, once }
 }
 
 /// Kills a replica of which only the supervisor is known.

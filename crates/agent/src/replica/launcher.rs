@@ -209,7 +209,8 @@ impl Launcher {
     ) -> Result<Drafts, NotStarted> {
         let (planned, unit) = planned(plan, id)?;
         let paths = ReplicaPaths::of(&self.home, started_as, unit, incarnation);
-        let (none, is_renamed) = (BTreeMap::new(), started_as != id);
+        let none = BTreeMap::new();
+        let is_renamed = started_as != id;
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };

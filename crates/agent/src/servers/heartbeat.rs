@@ -85,12 +85,15 @@ impl Heartbeats {
         let mut patience = Self::ANSWER.1;
         let mut answered = true;
         // The number of the newest report, and whether a server has it already.
-        let (mut number, mut known) = (1, false);
-        let (mut generation, mut announcements) = (None, None);
+        let mut number = 1;
+        let mut known = false;
+        let mut generation = None;
+        let mut announcements = None;
         let mut disk = DiskWatch::start(self.data.clone());
         report.mark_unchanged();
         loop {
-            let (sent, boot) = (Instant::now(), Uptime::now());
+            let sent = Instant::now();
+            let boot = Uptime::now();
             if report.has_changed().unwrap_or(false) || disk.has_changed() {
                 (number, known) = (number + 1, false);
             }

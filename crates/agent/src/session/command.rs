@@ -125,7 +125,8 @@ fn open_pipes(has_input: bool) -> io::Result<(Streams, Ends)> {
         }
         false => (None, Stdio::null()),
     };
-    let ((output, stdout), (errors, stderr)) = (pipe()?, pipe()?);
+    let (output, stdout) = pipe()?;
+    let (errors, stderr) = pipe()?;
     let streams = Streams {
         input: Mutex::new(input),
         output: Arc::new(Channel::pipe(output, Interest::READABLE)?),

@@ -101,9 +101,15 @@ async fn open(
     let (near, far) = tokio::io::duplex(BUFFER);
     let connection = tokio::io::join(body, near);
     match begin(&sessions, ReplicaId::new(service, index), request) {
-        Ok(Session::Command(command)) => drop(tokio::spawn(serve_command(command, connection, place))),
-        Ok(Session::Port(port)) => drop(tokio::spawn(serve_port(port, connection, place))),
-        Ok(Session::Volumes(transfer)) => drop(tokio::spawn(serve_volumes(transfer, connection, place))),
+        Ok(Session::Command(command)) => {
+            tokio::spawn(serve_command(command, connection, place));
+        }
+        Ok(Session::Port(port)) => {
+            tokio::spawn(serve_port(port, connection, place));
+        }
+        Ok(Session::Volumes(transfer)) => {
+            tokio::spawn(serve_volumes(transfer, connection, place));
+        }
         Err(error) => return error_response(ErrorCode::Conflict, error.to_string()),
     }
     Body::from_stream(ReaderStream::new(far)).into_response()
@@ -147,7 +153,9 @@ async fn serve_command(
     let mut served = std::pin::pin!(exchange(connection, streams::router(command.streams())));
     tokio::select! {
         () = served.as_mut() => command.end().await,
-        () = command.ended() => drop(tokio::time::timeout(REST, served).await),
+        () = command.ended() => {
+            let _ = tokio::time::timeout(REST, served).await;
+        }
     }
 }
 
@@ -169,7 +177,9 @@ async fn serve_volumes(
     let mut served = std::pin::pin!(exchange(connection, router));
     tokio::select! {
         () = served.as_mut() => {}
-        () = transfer.run() => drop(tokio::time::timeout(REST, served).await),
+        () = transfer.run() => {
+            let _ = tokio::time::timeout(REST, served).await;
+        }
     }
 }
 

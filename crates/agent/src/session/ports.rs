@@ -38,7 +38,8 @@ impl ForwardedPort {
         let Some((_, number)) = found else {
             let known: Vec<String> =
                 incarnation.ports.iter().map(|(name, number)| format!("{name} ({number})")).collect();
-            let (replica, port) = (replica.order.replica, wanted.to_owned());
+            let replica = replica.order.replica;
+            let port = wanted.to_owned();
             return Err(SessionError::NoPort { replica, port, known: known.join(", ") });
         };
         Ok(Self { process: replica.process, number: *number, address: incarnation.address })

@@ -146,7 +146,9 @@ async fn import(
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
     check_empty(id, &own, replace)?;
     let staged = Staged::create(home, id)?;
-    let (archive, to, names) = (SyncIoBridge::new(archive), staged.folder.clone(), own.names.clone());
+    let archive = SyncIoBridge::new(archive);
+    let to = staged.folder.clone();
+    let names = own.names.clone();
     let unpacked = spawn_blocking(move || {
         unpack_exactly(WhileSpace::new(archive, &to), &to, Some(&names)).map_err(|error| match error {
             ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => source.into(),

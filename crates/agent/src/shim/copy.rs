@@ -12,7 +12,7 @@ pub(super) fn pack(folder: &Path, path: &Path) -> i32 {
     as_replica(folder, || {
         let packed = icefield_archive::pack(path, io::stdout().lock(), |path, error| {
             status = 1;
-            tell(&format!("{} is left out: {error}", path.display()));
+            print_error(&format!("{} is left out: {error}", path.display()));
         });
         packed.map_err(|error| format!("{}: {error}", path.display()))
     })
@@ -25,7 +25,7 @@ pub(super) fn unpack(folder: &Path, path: &Path) -> i32 {
     as_replica(folder, || {
         let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {
             status = 1;
-            tell(&format!(
+            print_error(&format!(
                 "{path} is left out: it is a link that leads out of the copy, or neither a file nor a folder"
             ));
         });
@@ -38,15 +38,15 @@ pub(super) fn unpack(folder: &Path, path: &Path) -> i32 {
 fn as_replica(folder: &Path, work: impl FnOnce() -> Result<(), String>) -> Option<i32> {
     let home = ReplicaHome::new(folder);
     if let Err(error) = order(&home).and_then(|order| become_part(&order, &home)) {
-        tell(&error.to_string());
+        print_error(&error.to_string());
         return Some(NOT_EXECUTED);
     }
     work().err().map(|error| {
-        tell(&error);
+        print_error(&error);
         FAILED
     })
 }
 
-fn tell(line: &str) {
+fn print_error(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }

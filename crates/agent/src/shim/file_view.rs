@@ -176,7 +176,8 @@ fn flags(mount: &MountInfo) -> MountFlags {
 /// Returns a path as it is. `mountinfo` has spaces and similar characters in octal, like `\040`.
 fn unescaped(path: &Path) -> PathBuf {
     let escaped = path.as_os_str().as_encoded_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(escaped.len()), 0);
+    let mut out = Vec::with_capacity(escaped.len());
+    let mut at = 0;
     while let Some(byte) = escaped.get(at) {
         let digits = escaped.get(at + 1..at + 4).filter(|_| *byte == b'\\');
         let code = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());

@@ -126,7 +126,8 @@ impl RotatingLog {
 
 /// Gives a file of the log at `path` its next name, and its times, too. Readers find the times by the file that they belong to.
 fn move_file(path: &Path, number: u32) -> io::Result<()> {
-    let (from, to) = (rotated(path, number), rotated(path, number + 1));
+    let from = rotated(path, number);
+    let to = rotated(path, number + 1);
     let moved = std::fs::rename(&from, &to);
     // Logs of earlier versions have no times.
     let _ = std::fs::rename(times_path(&from), times_path(&to));

@@ -54,7 +54,8 @@ pub(super) fn take_on_account(order: &RunOrder) -> io::Result<()> {
 }
 
 fn become_user(account: &Account) -> io::Result<()> {
-    let (user, group) = (Uid::from_raw(account.uid), Gid::from_raw(account.group.unwrap_or(account.gid)));
+    let user = Uid::from_raw(account.uid);
+    let group = Gid::from_raw(account.group.unwrap_or(account.gid));
     // Its own folders belong to the user's group, even if its processes have another one.
     let own = account.group.map(|_| account.gid);
     let groups: Vec<Gid> = account.groups.iter().copied().chain(own).map(Gid::from_raw).collect();

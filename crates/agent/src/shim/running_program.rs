@@ -83,7 +83,9 @@ impl RunningProgram<'_> {
     pub(super) async fn ended(&mut self) -> io::Result<ProgramEnd> {
         let stop = self.order.stop.unwrap_or_default();
         let timer = Timer::new(TimerfdClockId::Boottime)?;
-        let (mut stage, mut fenced, mut end) = (Stage::Running, false, None);
+        let mut stage = Stage::Running;
+        let mut fenced = false;
+        let mut end = None;
         loop {
             let (status, is_childless) = reap(self.pid);
             if let Some(status) = status {

@@ -39,7 +39,8 @@ pub(super) fn run(folder: &Path, agent: &str, words: &[OsString]) -> i32 {
 }
 
 async fn supervise(home: &ReplicaHome, agent: &str, words: &[OsString]) -> io::Result<i32> {
-    let (mut terminated, mut hung_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut hung_up = signal(SignalKind::hangup())?;
     set_child_subreaper(Some(getpid()))?;
     let parent = watch(agent.parse().ok())?;
     // The number may belong to another process if the agent ended before.
@@ -85,7 +86,9 @@ fn watch(pid: Option<u32>) -> io::Result<Option<RunWatch>> {
 /// Returns when a process has ended; never if there is none.
 async fn ended(process: Option<RunWatch>) {
     match process {
-        Some(mut process) => drop(process.ended().await),
+        Some(mut process) => {
+            let _ = process.ended().await;
+        }
         None => pending().await,
     }
 }

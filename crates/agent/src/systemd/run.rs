@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::order::UnitOrder;
 use super::state::UnitState;
-use crate::core::Found;
+use crate::core::InitialState;
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
 use crate::driver::NotStarted;
@@ -170,7 +170,9 @@ impl UnitWatch {
                 (false, false) => Some(SELDOM),
             };
             match patience {
-                Some(patience) => drop(timeout(patience, next(&mut ends)).await),
+                Some(patience) => {
+                    let _ = timeout(patience, next(&mut ends)).await;
+                }
                 None => next(&mut ends).await,
             }
             pause = if all && !changes { SOON.0 } else { (pause * 2).min(SOON.1) };
@@ -238,8 +240,10 @@ fn outcome(order: &RunOrder, units: &UnitOrder, states: &[UnitState]) -> Outcome
 
 /// Stops all units that are left of a run, and kills those that do not stop.
 async fn end(order: &RunOrder, units: &UnitOrder) {
-    let (all, patience) = (units.all(), order.stop_grace.duration() + STOP_TIMEOUT);
-    let (begun, mut pause) = (Instant::now(), SOON.0);
+    let all = units.all();
+    let patience = order.stop_grace.duration() + STOP_TIMEOUT;
+    let begun = Instant::now();
+    let mut pause = SOON.0;
     while let Err(error) = units.manager.stop(&all, patience).await {
         tracing::warn!(replica = %order.replica, "{error}; its units are killed");
         units.manager.kill(&all);
@@ -273,7 +277,7 @@ pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrde
         (_, None) => None,
     };
     let Some(process) = process else {
-        let found = Found::Starting {
+        let found = InitialState::Starting {
             incarnation: order.incarnation.clone(),
             grace: order.stop_grace,
             drain: order.drain,
@@ -283,7 +287,7 @@ pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrde
         return Adopted { found, order: Some(order.clone()), running: None };
     };
     let ran_for = record.map_or(Duration::ZERO, |record| (since_1970() - record.started_at).duration());
-    let found = Found::Running {
+    let found = InitialState::Running {
         incarnation: order.incarnation.clone(),
         grace: order.stop_grace,
         drain: order.drain,
@@ -307,7 +311,7 @@ async fn ended(order: &RunOrder, units: &UnitOrder, record: Option<ProcessRecord
     };
     end(order, units).await;
     let found = match record {
-        Some(_) => Found::Ended {
+        Some(_) => InitialState::Ended {
             incarnation: order.incarnation.clone(),
             restarts: order.restarts,
             failures: order.failures,
@@ -315,7 +319,7 @@ async fn ended(order: &RunOrder, units: &UnitOrder, record: Option<ProcessRecord
             exit: Exit { code: None, took: Millis::default() },
             once: order.once,
         },
-        None => Found::NoRecord,
+        None => InitialState::NoRecord,
     };
     Adopted { found, order: Some(order.clone()), running: None }
 }

@@ -22,7 +22,8 @@ pub(super) fn all() -> ProcessTree {
 /// Adds up what the descendants of the process `root` use. Processes that have ended count with the parent that has waited for them.
 /// Memory that several processes share counts for each.
 pub(super) fn sum(tree: &ProcessTree, root: u32) -> Resources {
-    let (mut ticks, mut pages) = (0, 0);
+    let mut ticks = 0;
+    let mut pages = 0;
     let mut parents = vec![i32::try_from(root).unwrap_or(i32::MAX)];
     while let Some(parent) = parents.pop() {
         for stat in tree.get(&parent).into_iter().flatten() {

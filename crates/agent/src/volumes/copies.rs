@@ -58,16 +58,18 @@ impl Copies {
         if self.home.volume_folder(&wanted.folder).exists() {
             return Copy { state: Some(CopyState::Done), task: None };
         }
-        let (home, security, events) = (self.home.clone(), self.security.clone(), self.events.clone());
+        let home = self.home.clone();
+        let security = self.security.clone();
+        let events = self.events.clone();
         let task = tokio::spawn(async move {
             let folder = wanted.folder.clone();
-            let tell = |state| {
+            let publish = |state| {
                 let copy = VolumeCopy { folder: folder.clone(), state };
                 // Sending fails only if the agent has ended.
                 let _ = events.send(AgentEvent::VolumesCopied(copy));
             };
-            let last = fetch(wanted, home, security, |progress| tell(CopyState::Copying(progress))).await;
-            tell(last);
+            let last = fetch(wanted, home, security, |progress| publish(CopyState::Copying(progress))).await;
+            publish(last);
         });
         Copy { state: None, task: Some(task) }
     }

@@ -40,7 +40,7 @@ const REPORTS: Duration = Duration::from_secs(1);
 const BUFFER: usize = 256 << 10;
 
 /// The result of an attempt that did not complete the copy.
-enum Attempt {
+enum FailedAttempt {
     /// The other node does not answer.
     Unreachable(String),
     /// The other node asks for patience.
@@ -58,21 +58,23 @@ pub(super) async fn fetch(
     security: Security,
     report: impl Fn(CopyProgress),
 ) -> CopyState {
-    let (begin, mut heard, mut breaks) = (Instant::now(), Instant::now(), 0);
+    let begin = Instant::now();
+    let mut heard = Instant::now();
+    let mut breaks = 0;
     loop {
         let gives_up = match attempt(&fetch, &home, &security, &report).await {
             Ok(()) => return CopyState::Done,
-            Err(Attempt::Unreachable(error)) => (heard.elapsed() > SILENCE).then_some(error),
-            Err(Attempt::NotReady) => {
+            Err(FailedAttempt::Unreachable(error)) => (heard.elapsed() > SILENCE).then_some(error),
+            Err(FailedAttempt::NotReady) => {
                 heard = Instant::now();
                 (begin.elapsed() > ENDING).then(|| "their replica has not ended".to_owned())
             }
-            Err(Attempt::Broken(error)) => {
+            Err(FailedAttempt::Broken(error)) => {
                 (heard, breaks) = (Instant::now(), breaks + 1);
                 tracing::warn!(from = %fetch.from, error, "the copy of volumes broke off");
                 (breaks >= BREAKS).then_some(error)
             }
-            Err(Attempt::Failed(reason, error)) => {
+            Err(FailedAttempt::Failed(reason, error)) => {
                 tracing::error!(from = %fetch.from, error, "volumes cannot be copied to this node");
                 return CopyState::Failed { reason };
             }
@@ -90,7 +92,7 @@ async fn attempt(
     home: &Home,
     security: &Security,
     report: &impl Fn(CopyProgress),
-) -> Result<(), Attempt> {
+) -> Result<(), FailedAttempt> {
     let url = format!("{}/v1/moving-volumes/{}", fetch.url, fetch.source);
     let options = HttpOptions { separate_connections: true, ..HttpOptions::default() };
     let http = match security {
@@ -100,17 +102,18 @@ async fn attempt(
         }
     };
     let answer = timeout(ANSWER, http.client().get(url).send()).await;
-    let answer = answer.map_err(|_| Attempt::Unreachable("it does not answer in time".into()))?;
-    let answer = answer.map_err(|error| Attempt::Unreachable(error.to_string()))?;
+    let answer = answer.map_err(|_| FailedAttempt::Unreachable("it does not answer in time".into()))?;
+    let answer = answer.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
     match answer.status().as_u16() {
         200 => {}
-        503 => return Err(Attempt::NotReady),
+        503 => return Err(FailedAttempt::NotReady),
         // The other agent may not have the plan yet that lets this node copy.
-        status => return Err(Attempt::Unreachable(format!("it answers with status {status}"))),
+        status => return Err(FailedAttempt::Unreachable(format!("it answers with status {status}"))),
     }
     let size = answer.headers().get(&SIZE).and_then(|size| size.to_str().ok()?.parse().ok());
-    let total = size.ok_or_else(|| Attempt::Broken("it does not say how large they are".into()))?;
-    let (target, staged) = (home.volume_folder(&fetch.folder), home.incomplete_volumes().join(fetch.folder.as_str()));
+    let total = size.ok_or_else(|| FailedAttempt::Broken("it does not say how large they are".into()))?;
+    let target = home.volume_folder(&fetch.folder);
+    let staged = home.incomplete_volumes().join(fetch.folder.as_str());
     check_space(&home.volumes(), total)?;
 
     let (near, far) = tokio::io::duplex(BUFFER);
@@ -122,10 +125,10 @@ async fn attempt(
         report(CopyProgress { copied: Bytes::new(copied.min(total)), total: Bytes::new(total) });
     });
     let (pumped, unpacked) = tokio::join!(pumped, unpacking);
-    let unpacked = unpacked.map_err(|error| Attempt::Broken(error.to_string()))?;
+    let unpacked = unpacked.map_err(|error| FailedAttempt::Broken(error.to_string()))?;
     match (pumped, unpacked) {
-        (_, Err(error @ Attempt::Failed(..))) => Err(error),
-        (Err(error), _) => Err(Attempt::Broken(error.to_string())),
+        (_, Err(error @ FailedAttempt::Failed(..))) => Err(error),
+        (Err(error), _) => Err(FailedAttempt::Broken(error.to_string())),
         (Ok(()), unpacked) => unpacked,
     }
 }
@@ -136,7 +139,9 @@ async fn pump(
     mut to: impl tokio::io::AsyncWrite + Unpin,
     report: impl Fn(u64),
 ) -> io::Result<()> {
-    let (mut buffer, mut copied, mut reported) = (vec![0; BUFFER / 4], 0, None::<Instant>);
+    let mut buffer = vec![0; BUFFER / 4];
+    let mut copied = 0;
+    let mut reported = None::<Instant>;
     loop {
         if reported.is_none_or(|reported| reported.elapsed() >= REPORTS) {
             report(copied);
@@ -154,20 +159,22 @@ async fn pump(
     }
 }
 
-fn check_space(volumes: &Path, needed: u64) -> Result<(), Attempt> {
+fn check_space(volumes: &Path, needed: u64) -> Result<(), FailedAttempt> {
     let free = free_for_copies(volumes);
-    match free.map_err(|error| Attempt::Failed(CopyFailure::Unwritable, error.to_string()))? {
+    match free.map_err(|error| FailedAttempt::Failed(CopyFailure::Unwritable, error.to_string()))? {
         free if free > needed => Ok(()),
-        free => Err(Attempt::Failed(CopyFailure::DiskFull, format!("{needed} bytes are needed, and {free} are free"))),
+        free => {
+            Err(FailedAttempt::Failed(CopyFailure::DiskFull, format!("{needed} bytes are needed, and {free} are free")))
+        }
     }
 }
 
 /// Unpacks an archive into the folder `staged`. If it is complete and safely on disk, the folder becomes `target`.
-fn unpack(archive: impl io::Read, staged: &Path, target: &Path) -> Result<(), Attempt> {
+fn unpack(archive: impl io::Read, staged: &Path, target: &Path) -> Result<(), FailedAttempt> {
     let failed = |error: io::Error| {
         let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let reason = if is_full { CopyFailure::DiskFull } else { CopyFailure::Unwritable };
-        Attempt::Failed(reason, error.to_string())
+        FailedAttempt::Failed(reason, error.to_string())
     };
     match fs::remove_dir_all(staged) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
@@ -178,10 +185,10 @@ fn unpack(archive: impl io::Read, staged: &Path, target: &Path) -> Result<(), At
     let unpacked = icefield_archive::unpack_exactly(archive, staged, None).map_err(|error| match error {
         ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => failed(source),
         ExactUnpackError::Write { path, source } => failed(io::Error::new(source.kind(), format!("{path}: {source}"))),
-        error => Attempt::Broken(error.to_string()),
+        error => FailedAttempt::Broken(error.to_string()),
     })?;
     if !unpacked.has_checksum {
-        return Err(Attempt::Broken("its end is missing".into()));
+        return Err(FailedAttempt::Broken("its end is missing".into()));
     }
     settle(staged, target).map_err(failed)
 }

@@ -108,7 +108,7 @@ impl VolumeHolds {
             held.insert(replica.clone(), reason);
         }
         let hold = Hold { holds: self.clone(), replica: replica.clone() };
-        self.tell();
+        self.publish();
         let is_still = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_none_or(|own| own.is_still);
         match tokio::time::timeout(ENDING, volumes.wait_for(is_still)).await {
             Ok(Ok(volumes)) if volumes.replicas.contains_key(replica) => {}
@@ -119,7 +119,7 @@ impl VolumeHolds {
     }
 
     /// Lets the loop look at the holds again.
-    fn tell(&self) {
+    fn publish(&self) {
         // Sending fails only if the agent has ended.
         let _ = self.events.send(AgentEvent::HoldsChanged);
     }
@@ -140,6 +140,6 @@ impl NodeVolumes {
 impl Drop for Hold {
     fn drop(&mut self) {
         self.holds.lock().remove(&self.replica);
-        self.holds.tell();
+        self.holds.publish();
     }
 }

@@ -129,7 +129,9 @@ impl Mounter {
         let mut commands = Vec::new();
         match &mount.source {
             VolumeSource::Host => return Ok(commands),
-            VolumeSource::Nfs { .. } => drop(self.find("mount.nfs", "nfs-common")?),
+            VolumeSource::Nfs { .. } => {
+                self.find("mount.nfs", "nfs-common")?;
+            }
             VolumeSource::Rbd { pool, image, .. } => {
                 let rbd = self.find("rbd", "ceph-common")?;
                 // With `--exclusive`, Ceph also refuses a second node that tries to map it.

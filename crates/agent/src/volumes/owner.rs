@@ -80,7 +80,8 @@ fn change_owner(folder: &Path, account: &Account) -> Result<(), OwnerError> {
     let fail = |source: rustix::io::Errno| OwnerError::ToService { path: folder.to_owned(), source: source.into() };
     let top = openat(CWD, folder, FOLDER, Mode::empty()).map_err(fail)?;
     let before = fstat(&top).map_err(fail)?;
-    let (user, group) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
+    let user = Uid::from_raw(account.uid);
+    let group = Gid::from_raw(account.gid);
     if before.st_uid == account.uid && before.st_gid == account.gid {
         return Ok(());
     }

@@ -64,15 +64,15 @@ async fn a_crash_loop_backs_off() {
 
 async fn what_is_not_wanted_is_asked_to_stop() {
     let fixture = Fixture::running().await;
-    let said = fixture.path("said");
-    let polite = sh(&format!("trap 'echo bye > {}; exit 0' TERM; while :; do sleep 0.05; done", said.display()));
+    let output = fixture.path("said");
+    let polite = sh(&format!("trap 'echo bye > {}; exit 0' TERM; while :; do sleep 0.05; done", output.display()));
     let other = exec(&["sleep", "1000"]);
     fixture.want(1, &[("web/0", &polite), ("web/1", &other)]);
     fixture.healthy("web/0").await;
     let kept = fixture.healthy("web/1").await;
     fixture.want(2, &[("web/1", &other)]);
     fixture.gone("web/0").await;
-    assert_eq!(std::fs::read_to_string(&said).unwrap(), "bye\n");
+    assert_eq!(std::fs::read_to_string(&output).unwrap(), "bye\n");
     assert!(!fixture.replica_path("web/0", "").exists(), "its folder is gone too");
     assert_eq!(fixture.healthy("web/1").await, kept, "the other one was left alone");
 }
@@ -138,14 +138,14 @@ async fn a_unit_without_driver_is_refused_once() {
 
 async fn a_replica_is_told_who_it_is() {
     let fixture = Fixture::running().await;
-    let told = fixture.path("told");
-    let mut unit = sh(&format!("pwd > {0}.new; env | sort >> {0}.new; mv {0}.new {0}; sleep 1000", told.display()));
+    let reported = fixture.path("told");
+    let mut unit = sh(&format!("pwd > {0}.new; env | sort >> {0}.new; mv {0}.new {0}; sleep 1000", reported.display()));
     unit.ports = BTreeMap::from([(name("http"), Port::Dynamic)]);
     unit.env = BTreeMap::from([("URL".to_owned(), "http://$ICEFIELD_ADDRESS:$PORT_HTTP".to_owned())]);
     let port = free_port();
     fixture.want_with_ports(1, &[("web-api/7", &unit, &[("http", port)])]);
-    until("it told", || told.exists()).await;
-    let text = std::fs::read_to_string(&told).unwrap();
+    until("it told", || reported.exists()).await;
+    let text = std::fs::read_to_string(&reported).unwrap();
     let data = fixture.data().canonicalize().unwrap();
     let mut lines = text.lines();
     assert_eq!(lines.next(), fixture.replica_path("web-api/7", "work").canonicalize().unwrap().to_str());
@@ -163,8 +163,8 @@ async fn a_replica_is_told_who_it_is() {
         ("URL", &format!("http://127.0.0.1:{port}")),
     ];
     // The shell adds some variables of its own.
-    let told: Vec<_> = lines.filter_map(|line| line.split_once('=')).collect();
-    let given = told.iter().filter(|(name, _)| !["PATH", "PWD", "OLDPWD", "SHLVL", "_"].contains(name));
+    let reported: Vec<_> = lines.filter_map(|line| line.split_once('=')).collect();
+    let given = reported.iter().filter(|(name, _)| !["PATH", "PWD", "OLDPWD", "SHLVL", "_"].contains(name));
     assert_eq!(given.copied().collect::<Vec<_>>(), expected, "and nothing of the agent's own environment");
 }
 

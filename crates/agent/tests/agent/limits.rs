@@ -43,13 +43,13 @@ async fn one_killed_process_among_several_is_told() {
     let mut unit = exec(&["sh", "-c", "tail /dev/zero; exec sleep 1000"]);
     unit.memory = Bytes::new(32 << 20);
     fixture.want(1, &[("web/0", &unit)]);
-    let told = fixture.report("web/0", |report| report.message.is_some()).await;
-    let message = told.message.as_deref().unwrap();
+    let reported = fixture.report("web/0", |report| report.message.is_some()).await;
+    let message = reported.message.as_deref().unwrap();
     if std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         // With version 2, the kernel kills the whole replica.
         return assert_eq!(message, "killed: out of memory (limit 32MiB)");
     }
-    assert_eq!((told.state, told.memory_kills, told.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
+    assert_eq!((reported.state, reported.memory_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
     let rest = " was killed: out of memory (limit 32MiB); declare more memory";
     let who = message.strip_suffix(rest).unwrap_or_else(|| panic!("{message}"));
     assert!(who == "one of its processes" || who.starts_with("its process tail ("), "{message}");

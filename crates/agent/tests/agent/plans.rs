@@ -66,8 +66,8 @@ async fn a_new_revision_replaces_the_old() {
     assert_eq!((after.restarts, after.message), (0, None), "being replaced is no failure");
     let log = std::fs::read_to_string(fixture.replica_path("web/0", "log")).unwrap();
     // The shell also reports the signal.
-    let said: Vec<&str> = log.lines().filter(|line| *line != "Terminated").collect();
-    assert_eq!(said, ["version 1", "version 2"]);
+    let output: Vec<&str> = log.lines().filter(|line| *line != "Terminated").collect();
+    assert_eq!(output, ["version 1", "version 2"]);
 }
 
 async fn other_ports_replace_too() {
@@ -121,7 +121,7 @@ async fn endpoints_are_told_before_the_start_and_after() {
     let endpoint =
         Endpoint { index: 2, node: name("n2"), address: "10.0.0.2".into(), ports, protocols: BTreeMap::new() };
     let endpoints = Endpoints::new(vec![endpoint.clone()]);
-    fixture.cluster.tell(&name("api"), endpoints.clone());
+    fixture.cluster.set_endpoints(&name("api"), endpoints.clone());
     fixture.cluster.heartbeat(|beat| beat.endpoints.get("api") == Some(&Some(endpoints.revision))).await;
     let text = std::fs::read(fixture.data().join("endpoints/api.json")).unwrap();
     assert_eq!(serde_json::from_slice::<Vec<Endpoint>>(&text).unwrap(), [endpoint]);

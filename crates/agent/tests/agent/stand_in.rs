@@ -62,7 +62,7 @@ impl StandIn {
         self.fence.send_replace(fence);
     }
 
-    pub(crate) fn tell(&self, service: &ServiceName, endpoints: Endpoints) {
+    pub(crate) fn set_endpoints(&self, service: &ServiceName, endpoints: Endpoints) {
         self.endpoints.lock().unwrap().insert(service.clone(), endpoints);
     }
 
@@ -107,13 +107,13 @@ async fn beat(State(shared): State<Shared>, Json(beat): Json<Heartbeat>) -> Json
 }
 
 async fn alive(State(shared): State<Shared>, Json(alive): Json<Alive>) -> Json<HeartbeatReply> {
-    let told = shared.1.borrow().clone();
-    let told = told.filter(|told| (told.started, told.number) == (alive.started, alive.number));
-    let unknown = told.is_none();
-    Json(reply(&shared, &told.map(|told| told.endpoints).unwrap_or_default(), unknown))
+    let reported = shared.1.borrow().clone();
+    let reported = reported.filter(|reported| (reported.started, reported.number) == (alive.started, alive.number));
+    let unknown = reported.is_none();
+    Json(reply(&shared, &reported.map(|reported| reported.endpoints).unwrap_or_default(), unknown))
 }
 
-fn reply((generation, _, endpoints, fence): &Shared, known: &Known, unknown: bool) -> HeartbeatReply {
+fn reply((generation, _, endpoints, fence): &Shared, known: &EndpointRevisions, unknown: bool) -> HeartbeatReply {
     let all = endpoints.lock().unwrap().clone().into_iter();
     let news =
         all.filter(|(service, endpoints)| known.get(service).is_some_and(|has| *has != Some(endpoints.revision)));
@@ -132,4 +132,4 @@ fn reply((generation, _, endpoints, fence): &Shared, known: &Known, unknown: boo
 }
 
 /// The revision of the endpoints that an agent knows for each service.
-type Known = BTreeMap<ServiceName, Option<Revision>>;
+type EndpointRevisions = BTreeMap<ServiceName, Option<Revision>>;

@@ -147,7 +147,9 @@ impl Unpacker<'_> {
     }
 
     fn make_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
-        let (kind, size, changed) = (entry.header().entry_type(), entry.size(), changed(entry, records)?);
+        let kind = entry.header().entry_type();
+        let size = entry.size();
+        let changed = changed(entry, records)?;
         if !entry.unpack_in(self.to)? {
             return Err(io::Error::other("the path leads out of the copy"));
         }
@@ -172,7 +174,8 @@ impl Unpacker<'_> {
         if self.path_bytes > FOLDERS {
             return Err(io::Error::other("the archive has too many folders"));
         }
-        let (mode, changed) = (entry.header().mode()? & 0o3777, changed(entry, records)?);
+        let mode = entry.header().mode()? & 0o3777;
+        let changed = changed(entry, records)?;
         self.folders.push(Folder { path: target.to_owned(), mode, changed });
         Ok(0)
     }

@@ -174,8 +174,8 @@ fn large_body(random: &mut Random) -> Vec<u8> {
 }
 
 fn wrong_length(random: &mut Random) -> Vec<u8> {
-    let said = random.below(40);
-    let mut bytes = head("POST", path_of(random, WRITES), &format!("Content-Length: {said}\r\n"));
+    let announced = random.below(40);
+    let mut bytes = head("POST", path_of(random, WRITES), &format!("Content-Length: {announced}\r\n"));
     bytes.extend_from_slice("{\"text\": 7777777777}".as_bytes());
     bytes
 }
@@ -280,9 +280,9 @@ fn false_heartbeat(random: &mut Random) -> Vec<u8> {
         3 => ("message", Value::from("\u{1b}[2J".repeat(1 + random.below(10_000)))),
         _ => ("drift", (0..2_000).map(|line| Value::from(format!("{line} of {}", random.next()))).collect()),
     };
-    let Ok(mut said) = serde_json::to_value(heartbeat()) else { return Vec::new() };
-    said[field] = value;
-    post("/v1/nodes/n9/heartbeat", said.to_string().as_bytes())
+    let Ok(mut announced) = serde_json::to_value(heartbeat()) else { return Vec::new() };
+    announced[field] = value;
+    post("/v1/nodes/n9/heartbeat", announced.to_string().as_bytes())
 }
 
 fn pipelined(random: &mut Random) -> Vec<u8> {

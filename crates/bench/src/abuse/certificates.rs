@@ -66,9 +66,11 @@ pub(super) async fn measure(common: &Common, requests: usize, random: &mut Rando
         let client = client.clone();
         async move { client.status(None, Duration::ZERO).await.map(drop) }
     });
-    let (mut outcomes, mut before) = (BTreeMap::new(), 0.0);
+    let mut outcomes = BTreeMap::new();
+    let mut before = 0.0;
     for part in [requests / 10, requests - requests / 10] {
-        let (free, mut strangers) = (Arc::new(Semaphore::new(AT_ONCE)), JoinSet::new());
+        let free = Arc::new(Semaphore::new(AT_ONCE));
+        let mut strangers = JoinSet::new();
         for _ in 0..part {
             let permit = Arc::clone(&free).acquire_owned().await?;
             let stranger = match random.below(6) {
@@ -81,7 +83,8 @@ pub(super) async fn measure(common: &Common, requests: usize, random: &mut Rando
                     Stranger::Certificate(name, credential.clone())
                 }
             };
-            let (address, bundle) = (secured.address.clone(), bundle.clone());
+            let address = secured.address.clone();
+            let bundle = bundle.clone();
             let linger = Duration::from_millis(random.below(1_000) as u64);
             strangers.spawn(async move {
                 let outcome = attack(&address, &bundle, stranger, linger).await;
@@ -99,7 +102,8 @@ pub(super) async fn measure(common: &Common, requests: usize, random: &mut Rando
     over.store(true, Ordering::Relaxed);
     let client = RequestStats::of(customer.await?);
     let after = secured.settled().await?;
-    let (memory_before_mib, memory_after_mib) = (before, after);
+    let memory_before_mib = before;
+    let memory_after_mib = after;
     Ok(Certificates { requests, outcomes, crashed: secured.ended(), memory_before_mib, memory_after_mib, client })
 }
 

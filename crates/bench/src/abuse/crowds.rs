@@ -80,7 +80,8 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
     let mut secured = Secured::start(common, Some(OPEN_FILES)).await?;
     let agent: SocketAddr = secured.agent("n1")?.parse()?;
     secured.run(&["apply", &secured.write("icefield.star", FILE)?, "--yes"])?;
-    let (client, web) = (secured.client(), "web".parse::<ServiceName>()?);
+    let client = secured.client();
+    let web = "web".parse::<ServiceName>()?;
     for number in 0..40 {
         client.note(&format!("{number}: {}", "a note that makes events large ".repeat(16))).await?;
     }
@@ -92,14 +93,16 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let viewer = secured.run(&["token", "create", "vera", "--role", "viewer"])?;
-    let (server, bundle) = (secured.address.parse()?, client.trust().await?.bundle);
+    let server = secured.address.parse()?;
+    let bundle = client.trust().await?.bundle;
     let taken = take_nothing(server, bundle.clone(), viewer).await;
     let (untaken, _held) = taken.map_err(|error| -> Failure { error })?;
 
     let mut crowd = JoinSet::new();
     let closed = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
     for number in 0..IDLE_HTTP2 {
-        let (bundle, closed) = (bundle.clone(), Arc::clone(&closed[0]));
+        let bundle = bundle.clone();
+        let closed = Arc::clone(&closed[0]);
         // Twenty source addresses share the connections, as a few machines with many connections each would.
         let from = Ipv4Addr::new(127, 66, 0, 1 + (number % 20) as u8);
         crowd.spawn(stay(closed, move || idle_http2(from, server, bundle.clone())));
@@ -144,9 +147,11 @@ fn start_clients(
 ) -> [(&'static str, ClientTask); 3] {
     [
         ("status", {
-            let (secured, lost) = (Arc::clone(secured), Arc::clone(lost));
+            let secured = Arc::clone(secured);
+            let lost = Arc::clone(lost);
             repeat(over, move |_| {
-                let (client, lost) = (secured.client().retry_for(Duration::ZERO), Arc::clone(&lost));
+                let client = secured.client().retry_for(Duration::ZERO);
+                let lost = Arc::clone(&lost);
                 async move {
                     let status = client.status(None, Duration::ZERO).await?;
                     lost.fetch_or(status.nodes.iter().any(|node| node.state == NodeState::Lost), Ordering::Relaxed);
@@ -162,9 +167,11 @@ fn start_clients(
             })
         }),
         ("logs", {
-            let (secured, web) = (Arc::clone(secured), web.clone());
+            let secured = Arc::clone(secured);
+            let web = web.clone();
             repeat(over, move |_| {
-                let (client, web) = (secured.client().retry_for(Duration::ZERO), web.clone());
+                let client = secured.client().retry_for(Duration::ZERO);
+                let web = web.clone();
                 async move {
                     drop(client.logs(&web, 0, &LogRequest { tail: Some(1), ..LogRequest::default() }).await?);
                     Ok::<_, ClientError>(())
@@ -210,7 +217,9 @@ async fn take_nothing(
     bundle: Bundle,
     token: String,
 ) -> Result<(BTreeMap<u16, usize>, impl Send), Ended> {
-    let (mut statuses, mut held, mut connections) = (BTreeMap::new(), Vec::new(), JoinSet::new());
+    let mut statuses = BTreeMap::new();
+    let mut held = Vec::new();
+    let mut connections = JoinSet::new();
     for _ in 0..UNTAKEN / 200 {
         let stream = secure(Ipv4Addr::LOCALHOST, to, &bundle).await?;
         let mut builder = h2::client::Builder::new();

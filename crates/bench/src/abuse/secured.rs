@@ -22,8 +22,10 @@ pub(super) struct Secured {
 impl Secured {
     /// Starts a server, with `open_files` as its limit of open files if that is given.
     pub(super) async fn start(common: &Common, open_files: Option<u32>) -> Result<Self, Failure> {
-        let (binary, home) = (binary(common)?, tempfile::tempdir()?);
-        let (data, address) = (home.path().join("s0"), free_addresses(1)?.remove(0));
+        let binary = binary(common)?;
+        let home = tempfile::tempdir()?;
+        let data = home.path().join("s0");
+        let address = free_addresses(1)?.remove(0);
         let mut command = match open_files {
             None => Command::new(&binary),
             Some(files) => {

@@ -23,8 +23,8 @@ impl Host {
         if !laid_out.status.success() {
             return Err(format!("no host: {}", String::from_utf8_lossy(&laid_out.stderr)).into());
         }
-        let told = String::from_utf8(laid_out.stdout)?;
-        let pairs = told.lines().filter_map(|line| line.split_once('='));
+        let printed = String::from_utf8(laid_out.stdout)?;
+        let pairs = printed.lines().filter_map(|line| line.split_once('='));
         let mut environment: BTreeMap<String, String> =
             pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         environment.insert("PATH".into(), format!("{}/bin:{}", root.path().display(), std::env::var("PATH")?));

@@ -59,8 +59,8 @@ pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
     };
     let (_input, inputs) = watch::channel(input);
     let (contact, contacts) = watch::channel(Uptime::START);
-    let (told, mut reports) = watch::channel(SystemReport::default());
-    let task = tokio::spawn(activation.run(inputs, contacts, told));
+    let (sender, mut reports) = watch::channel(SystemReport::default());
+    let task = tokio::spawn(activation.run(inputs, contacts, sender));
     loop {
         if worker.well {
             contact.send_replace(Uptime::now());

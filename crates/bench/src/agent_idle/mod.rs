@@ -63,7 +63,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     let file = home.path().join("icefield.star");
     fs::write(&file, CLUSTER)?;
     let cluster = DevCluster::of(common, &file)?;
-    let group = if serf { Some(serf::Group::start().await?) } else { None };
+    let group = if serf { Some(serf::SerfGroup::start().await?) } else { None };
     cluster.until(all_healthy).await?;
     let processes = cluster.processes()?;
     let agent = |node: &str| -> Result<u64, Failure> {
@@ -72,17 +72,21 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
         Ok(pid.ok_or("an agent has no process")?)
     };
     let mut pids = vec![agent("idle")?, agent("probing")?];
-    pids.extend(group.iter().flat_map(serf::Group::pids));
+    pids.extend(group.iter().flat_map(serf::SerfGroup::pids));
     let look = || pids.iter().map(|pid| Usage::of(*pid)).collect::<Result<Vec<_>, _>>();
     let baseline = WakeupBaseline::start()?;
     // The cost of starting is not part of the figure.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let (before, baseline_cpu, began) = (look()?, baseline.time()?, Instant::now());
+    let before = look()?;
+    let baseline_cpu = baseline.time()?;
+    let began = Instant::now();
     tokio::time::sleep(Duration::from_secs(seconds)).await;
-    let (after, took) = (look()?, began.elapsed().as_secs_f64());
+    let after = look()?;
+    let took = began.elapsed().as_secs_f64();
     let baseline_cpu = baseline.time()? - baseline_cpu;
     let used: Vec<UsageRate> = before.iter().zip(&after).map(|(before, after)| after.since(before, took)).collect();
-    let (idle, probing) = (used[0], used[1]);
+    let idle = used[0];
+    let probing = used[1];
     let resident = idle.resident_mib.max(probing.resident_mib);
     Ok(AgentIdle {
         name: "agent-idle",

@@ -6,15 +6,16 @@ use crate::processes::Processes;
 use crate::server_group::free_addresses;
 
 /// Three serf agents on loopback that form a group. They are killed when this value is dropped.
-pub(super) struct Group {
+pub(super) struct SerfGroup {
     members: Processes,
 }
 
-impl Group {
+impl SerfGroup {
     const SIZE: usize = 3;
 
     pub(super) async fn start() -> Result<Self, Failure> {
-        let (own, rpc) = (free_addresses(Self::SIZE)?, free_addresses(Self::SIZE)?);
+        let own = free_addresses(Self::SIZE)?;
+        let rpc = free_addresses(Self::SIZE)?;
         let mut group = Self { members: Processes::default() };
         for (at, (own_address, rpc_address)) in own.iter().zip(&rpc).enumerate() {
             let mut command = Command::new("serf");

@@ -30,7 +30,8 @@ pub(super) struct UsageRate {
 
 impl Usage {
     pub(super) fn of(pid: u64) -> Result<Self, Failure> {
-        let (mut nanoseconds, mut switches) = (0, 0);
+        let mut nanoseconds = 0;
+        let mut switches = 0;
         for task in fs::read_dir(format!("/proc/{pid}/task"))? {
             let task = task?.path();
             nanoseconds += time_of(&task)?;

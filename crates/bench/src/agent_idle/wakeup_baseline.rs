@@ -20,14 +20,15 @@ impl WakeupBaseline {
 
     pub(super) fn start() -> Result<Self, Failure> {
         let over = Arc::new(AtomicBool::new(false));
-        let (is_over, (tell, told)) = (Arc::clone(&over), std::sync::mpsc::channel());
+        let is_over = Arc::clone(&over);
+        let (sender, receiver) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
-            let _ = tell.send(rustix::thread::gettid());
+            let _ = sender.send(rustix::thread::gettid());
             while !is_over.load(Ordering::Relaxed) {
                 std::thread::sleep(Self::EACH);
             }
         });
-        let task = format!("/proc/self/task/{}", told.recv()?.as_raw_nonzero()).into();
+        let task = format!("/proc/self/task/{}", receiver.recv()?.as_raw_nonzero()).into();
         Ok(Self { over, thread: Some(thread), task })
     }
 

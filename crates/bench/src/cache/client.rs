@@ -24,7 +24,8 @@ impl Client {
 
     /// Uploads `body` to a path.
     pub(crate) fn put(&mut self, path: &str, token: &str, body: &[u8]) -> io::Result<()> {
-        let (host, length) = (&self.host, body.len());
+        let host = &self.host;
+        let length = body.len();
         let head = format!(
             "PUT /{path} HTTP/1.1\r\nhost: {host}\r\nauthorization: Bearer {token}\r\ncontent-length: {length}\r\n\r\n"
         );

@@ -47,7 +47,9 @@ pub(crate) async fn measure(nodes: usize, mib: usize, folder: &Path) -> Result<F
     let key = SecretKey::generate("bench-1")?;
     let origin_home = home.path().join("origin");
     let origin_folder = Arc::new(Folder::open(&origin_home, None)?);
-    let (mut closure, mut file_bytes, mut nar_bytes) = (Vec::new(), 0, 0);
+    let mut closure = Vec::new();
+    let mut file_bytes = 0;
+    let mut nar_bytes = 0;
     for number in 0..PATHS {
         let mut path = SamplePath::new(u32::try_from(number)?, (mib << 20) / PATHS, 4, &closure)?;
         path.info.sign(&key);
@@ -124,7 +126,10 @@ fn source(url: &str) -> Source {
 
 fn cache(folder: Arc<Folder>, fetcher: Option<Arc<Fetcher>>) -> Cache {
     let info = CacheInfo::default();
-    let (keys, trusted, tokens, limits) = (Vec::new(), Vec::new(), Tokens::default(), Limits::default());
+    let keys = Vec::new();
+    let trusted = Vec::new();
+    let tokens = Tokens::default();
+    let limits = Limits::default();
     Cache { info, folder: Some(folder), store: None, fetcher, closures: None, keys, trusted, tokens, limits }
 }
 
@@ -137,11 +142,12 @@ pub(crate) async fn counted(to: String) -> Result<(String, Arc<AtomicU64>), Fail
     let counted = Arc::clone(&sent);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let (to, counted) = (to.clone(), Arc::clone(&counted));
+            let to = to.clone();
+            let counted = Arc::clone(&counted);
             tokio::spawn(async move {
                 let Ok(server) = TcpStream::connect(to).await else { return };
-                let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-                    (client.into_split(), server.into_split());
+                let (mut from_client, mut to_client) = client.into_split();
+                let (mut from_server, mut to_server) = server.into_split();
                 tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
                 let mut piece = vec![0; 64 << 10];
                 while let Ok(read @ 1..) = from_server.read(&mut piece).await {

@@ -8,12 +8,12 @@ use crate::dev_cluster::binary;
 use crate::{Common, Failure};
 
 /// A server under measurement in a process of its own. It is stopped when this value is dropped.
-pub(crate) struct Process {
+pub(crate) struct ServerProcess {
     child: Child,
     pub(crate) address: String,
 }
 
-impl Process {
+impl ServerProcess {
     /// Starts `icefield cache serve` with these arguments.
     pub(crate) fn icefield(common: &Common, arguments: &[&str]) -> Result<Self, Failure> {
         let mut command = Command::new(binary(common)?);
@@ -54,7 +54,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // nginx stops its workers on SIGTERM, but leaves them running when it is killed.
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(rustix::process::Pid::from_raw) {

@@ -8,7 +8,7 @@ use icefield_cache::SecretKey;
 use serde::Serialize;
 
 use super::client::Client;
-use super::process::Process;
+use super::process::ServerProcess;
 use super::sample_path::contents;
 use crate::machine::Machine;
 use crate::{Common, Failure};
@@ -22,7 +22,7 @@ const LARGE_SIZE: usize = 16 << 20;
 const CONNECTIONS: [usize; 2] = [1, 16];
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ServeArguments {
     /// The harmonia-cache program to compare with; without it, nginx serves the same paths as files
     #[arg(long, value_name = "PATH")]
     harmonia: Option<PathBuf>,
@@ -57,14 +57,14 @@ struct ConnectionCount {
 }
 
 /// Measures the number of narinfos served per second.
-pub(crate) fn measure_narinfos(common: &Common, arguments: &Arguments) -> Result<Served, Failure> {
+pub(crate) fn measure_narinfos(common: &Common, arguments: &ServeArguments) -> Result<Served, Failure> {
     let servers = ServerPair::make(common, arguments)?;
     let measures = "narinfos a second that clients get, one after the other on each connection, signed";
     servers.measure("cache-narinfo", measures, arguments, |_| 1.0, false)
 }
 
 /// Measures the number of bytes of NARs served per second.
-pub(crate) fn measure_nars(common: &Common, arguments: &Arguments) -> Result<Served, Failure> {
+pub(crate) fn measure_nars(common: &Common, arguments: &ServeArguments) -> Result<Served, Failure> {
     let servers = ServerPair::make(common, arguments)?;
     let measures = "bytes of NARs of 16 MiB a second that clients get, one after the other on each connection";
     servers.measure("cache-nar", measures, arguments, |bytes| bytes as f64, true)
@@ -72,8 +72,8 @@ pub(crate) fn measure_nars(common: &Common, arguments: &Arguments) -> Result<Ser
 
 /// Two servers of the same paths.
 struct ServerPair {
-    icefield: Process,
-    peer: Process,
+    icefield: ServerProcess,
+    peer: ServerProcess,
     peer_name: &'static str,
     narinfos: Vec<String>,
     _home: tempfile::TempDir,
@@ -82,7 +82,7 @@ struct ServerPair {
 impl ServerPair {
     /// Starts both servers. With harmonia, both serve a store that the real Nix created; with nginx, both serve a
     /// folder that was filled from that store.
-    fn make(common: &Common, arguments: &Arguments) -> Result<Self, Failure> {
+    fn make(common: &Common, arguments: &ServeArguments) -> Result<Self, Failure> {
         let home = tempfile::tempdir()?;
         let at = |name: &str| home.path().join(name);
         fs::create_dir(at("in"))?;
@@ -105,11 +105,16 @@ impl ServerPair {
         let key = at("key");
         fs::write(&key, SecretKey::generate("bench-1")?.reveal())?;
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let (root, key) = (text(&root), text(&key));
+        let root = text(&root);
+        let key = text(&key);
         let (icefield, peer, peer_name) = match &arguments.harmonia {
             Some(harmonia) => {
                 let ours = ["--from-store", "--store-root", &root, "--key", &key];
-                (Process::icefield(common, &ours)?, self::harmonia(harmonia, home.path(), &root, &key)?, "harmonia")
+                (
+                    ServerProcess::icefield(common, &ours)?,
+                    self::harmonia(harmonia, home.path(), &root, &key)?,
+                    "harmonia",
+                )
             }
             None => {
                 let folder = text(&at("folder"));
@@ -118,7 +123,7 @@ impl ServerPair {
                 if !push.output()?.status.success() {
                     return Err("the folder cannot be filled".into());
                 }
-                (Process::icefield(common, &["--dir", &folder])?, nginx(home.path(), &folder)?, "nginx")
+                (ServerProcess::icefield(common, &["--dir", &folder])?, nginx(home.path(), &folder)?, "nginx")
             }
         };
         Ok(Self { icefield, peer, peer_name, narinfos, _home: home })
@@ -128,7 +133,7 @@ impl ServerPair {
         &self,
         name: &'static str,
         measures: &'static str,
-        arguments: &Arguments,
+        arguments: &ServeArguments,
         worth: fn(u64) -> f64,
         nars: bool,
     ) -> Result<Served, Failure> {
@@ -180,9 +185,9 @@ fn url_of(address: &str, narinfo: &str) -> Result<String, Failure> {
     Ok(url.ok_or("a narinfo has no URL")?.to_owned())
 }
 
-fn harmonia(program: &Path, home: &Path, root: &str, key: &str) -> Result<Process, Failure> {
+fn harmonia(program: &Path, home: &Path, root: &str, key: &str) -> Result<ServerProcess, Failure> {
     let config = home.join("harmonia.toml");
-    Process::other(|address| {
+    ServerProcess::other(|address| {
         let text = format!(
             "bind = \"{address}\"\nworkers = 2\nreal_nix_store = \"{root}/nix/store\"\n\
              nix_db_path = \"{root}/nix/var/nix/db/db.sqlite\"\nenable_compression = false\nsign_key_paths = [\"{key}\"]\n"
@@ -194,9 +199,9 @@ fn harmonia(program: &Path, home: &Path, root: &str, key: &str) -> Result<Proces
     })
 }
 
-fn nginx(home: &Path, folder: &str) -> Result<Process, Failure> {
+fn nginx(home: &Path, folder: &str) -> Result<ServerProcess, Failure> {
     let config = home.join("nginx.conf");
-    Process::other(|address| {
+    ServerProcess::other(|address| {
         let home = home.display();
         let text = format!(
             "worker_processes 2; daemon off; pid {home}/pid; error_log {home}/error.log; events {{}}\n\
@@ -221,7 +226,8 @@ fn load(
     let began = Instant::now();
     let threads: Vec<_> = (0..connections)
         .map(|number| {
-            let (address, names) = (address.to_owned(), names.to_vec());
+            let address = address.to_owned();
+            let names = names.to_vec();
             std::thread::spawn(move || -> std::io::Result<f64> {
                 let mut client = Client::open(&address)?;
                 let mut got = 0.0;

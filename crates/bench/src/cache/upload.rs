@@ -4,7 +4,7 @@ use std::time::Instant;
 use serde::Serialize;
 
 use super::client::Client;
-use super::process::Process;
+use super::process::ServerProcess;
 use super::sample_path::SamplePath;
 use crate::machine::Machine;
 use crate::{Common, Failure};
@@ -43,7 +43,7 @@ pub(crate) fn measure(common: &Common, folder: &Path) -> Result<Upload, Failure>
     std::fs::write(text("tokens"), TOKEN)?;
     let paths: Vec<SamplePath> =
         (0..PATHS).map(|number| SamplePath::new(number, SIZE, 2, &[])).collect::<Result<_, _>>()?;
-    let server = Process::icefield(common, &["--dir", &text("cache"), "--tokens", &text("tokens")])?;
+    let server = ServerProcess::icefield(common, &["--dir", &text("cache"), "--tokens", &text("tokens")])?;
     let address = &server.address;
     let began = Instant::now();
     std::thread::scope(|scope| {

@@ -69,11 +69,13 @@ impl Customer {
         let shared = Arc::new(SharedNotes::default());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let looks_up = {
-            let (shared, network) = (Arc::clone(&shared), network.to_owned());
+            let shared = Arc::clone(&shared);
+            let network = network.to_owned();
             move || Hosts::enter(&network).map(|()| shared.look_up(&nodes))
         };
         let calls = {
-            let (shared, network) = (Arc::clone(&shared), network.to_owned());
+            let shared = Arc::clone(&shared);
+            let network = network.to_owned();
             move || Hosts::enter(&network).map(|()| runtime.block_on(shared.call()))
         };
         // If a thread cannot enter the namespace, there are no calls, and the day does not succeed without any.
@@ -145,7 +147,9 @@ impl SharedNotes {
             for service in SERVICES {
                 let name = format!("{service}.day.icefield");
                 match resolver::resolve(nodes[asked % nodes.len()], "http", &name) {
-                    Some(found) => drop(self.notes().places.insert(service, found.replicas)),
+                    Some(found) => {
+                        self.notes().places.insert(service, found.replicas);
+                    }
                     None => asked += 1,
                 }
             }
@@ -193,7 +197,9 @@ impl SharedNotes {
         let mut notes = self.notes();
         notes.web.calls += 1;
         match answer {
-            Ok(text) => drop(notes.answers.insert(place, (Instant::now(), text))),
+            Ok(text) => {
+                notes.answers.insert(place, (Instant::now(), text));
+            }
             Err(reason) => {
                 notes.web.failed += 1;
                 notes.failed_at = Some(Instant::now());
@@ -204,7 +210,8 @@ impl SharedNotes {
 
     fn note_count(&self, count: &str) {
         let mut notes = self.notes();
-        let (before, count) = (notes.counted, count.parse().unwrap_or_default());
+        let before = notes.counted;
+        let count = count.parse().unwrap_or_default();
         if count <= before {
             notes.lost.push(format!("the counter answered {count} after it had acknowledged {before}"));
         }

@@ -58,7 +58,8 @@ impl Fleet {
     pub(super) fn start(icefield: &Path, nodes: &[&str]) -> Result<Self, Failure> {
         let needs = |error| format!("machines need root, and the programs ip, unshare and setpriv: {error}");
         let mut hosts = Hosts::new(0).map_err(needs)?;
-        let (desk, customer) = (hosts.add()?, hosts.add()?);
+        let desk = hosts.add()?;
+        let customer = hosts.add()?;
         let folder = tempfile::tempdir()?;
         // Services run as users of their own, who must be able to reach their folders.
         fs::set_permissions(folder.path(), Permissions::from_mode(0o711))?;
@@ -132,7 +133,7 @@ impl Fleet {
     }
 
     /// Runs `icefield` on one of the machines with the login in the folder `home`, and returns its output.
-    pub(super) fn said_on(&self, name: &str, home: &str, arguments: &[&str]) -> Result<String, Failure> {
+    pub(super) fn output_on(&self, name: &str, home: &str, arguments: &[&str]) -> Result<String, Failure> {
         success(arguments, &self.finish(&mut self.machine(name)?.command(), home, arguments)?)
     }
 
@@ -144,18 +145,18 @@ impl Fleet {
     }
 
     /// Runs `icefield`, expects success and returns its output.
-    pub(super) fn said(&self, arguments: &[&str]) -> Result<String, Failure> {
+    pub(super) fn output_of(&self, arguments: &[&str]) -> Result<String, Failure> {
         success(arguments, &self.run(arguments)?)
     }
 
     /// Runs `icefield` and expects success.
     pub(super) fn ok(&self, arguments: &[&str]) -> Result<(), Failure> {
-        self.said(arguments).map(drop)
+        self.output_of(arguments).map(drop)
     }
 
     /// Runs `icefield` and reads the JSON that it prints.
     pub(super) fn read<T: DeserializeOwned>(&self, arguments: &[&str]) -> Result<T, Failure> {
-        Ok(serde_json::from_str(&self.said(arguments)?)?)
+        Ok(serde_json::from_str(&self.output_of(arguments)?)?)
     }
 
     /// Waits until `look` succeeds. Until then its error says what is missing.
@@ -192,7 +193,8 @@ impl Fleet {
         let known = self.servers()?.servers;
         let by = known.iter().find(|server| Some(server.name.as_str()) != replaced && server.answers);
         let by = by.ok_or("no server answers")?.api.clone();
-        let (name, token) = (self.new_server()?, self.said(&["join-token", "create", "--as-server"])?);
+        let name = self.new_server()?;
+        let token = self.output_of(&["join-token", "create", "--as-server"])?;
         let mut arguments = vec!["--join", &by, "--token", token.trim()];
         arguments.extend(replaced.iter().flat_map(|replaced| ["--replace", replaced]));
         self.start_server(&name, &arguments)?;
@@ -216,7 +218,7 @@ impl Fleet {
         let servers = self.servers()?.servers;
         let server = servers.first().ok_or("there is no server")?.api.clone();
         self.computer(node)?.role = Role::Agent(server);
-        let token = self.said(&["join-token", "create", "--node", node])?;
+        let token = self.output_of(&["join-token", "create", "--node", node])?;
         self.start_agent(node, &["--join", token.trim()])
     }
 
@@ -229,8 +231,10 @@ impl Fleet {
     /// Starts the agent of a machine with its usual arguments and `more`.
     pub(super) fn start_agent(&mut self, name: &str, more: &[&str]) -> Result<(), Failure> {
         let Role::Agent(server) = &self.computers[name].role else { return Err(format!("{name} is no node").into()) };
-        let (address, server) = (self.address(name).to_string(), server.clone());
-        let (listen, dns) = (format!("{address}:7701"), format!("{address}:53"));
+        let address = self.address(name).to_string();
+        let server = server.clone();
+        let listen = format!("{address}:7701");
+        let dns = format!("{address}:53");
         let arguments =
             ["agent", "--node", name, "--address", &address, "--listen", &listen, "--dns", &dns, "--server", &server];
         self.start_program(name, &arguments, more)
@@ -370,7 +374,7 @@ fn success(arguments: &[&str], output: &Output) -> Result<String, Failure> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = [&output.stdout[..], &output.stderr[..]].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    Err(format!("`icefield {}` ended with {}: {}", arguments.join(" "), output.status, said.trim()).into())
+    let output_of = [&output.stdout[..], &output.stderr[..]].concat();
+    let output_of = String::from_utf8_lossy(&output_of).into_owned();
+    Err(format!("`icefield {}` ended with {}: {}", arguments.join(" "), output.status, output_of.trim()).into())
 }

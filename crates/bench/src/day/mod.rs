@@ -35,7 +35,7 @@ use crate::{Common, Failure};
 
 /// The options of `icefield-bench day`.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Arguments {
+pub(crate) struct DayArguments {
     /// Length of the day, in minutes
     #[arg(long, default_value_t = 60)]
     minutes: u64,
@@ -86,7 +86,7 @@ struct FinishedOperation {
 }
 
 /// Runs the whole day.
-pub(crate) fn live(common: &Common, arguments: &Arguments) -> Result<Day, Failure> {
+pub(crate) fn live(common: &Common, arguments: &DayArguments) -> Result<Day, Failure> {
     interrupt::watch()?;
     let newest = binary(common)?;
     let began = Instant::now();
@@ -98,7 +98,8 @@ pub(crate) fn live(common: &Common, arguments: &Arguments) -> Result<Day, Failur
     if let Err(failure) = lived {
         return Err(report(&shop, arguments, &done, failure));
     }
-    let ((counted, lost), (job_runs, job_missed)) = (shop.customer.counted(), shop.runs());
+    let (counted, lost) = shop.customer.counted();
+    let (job_runs, job_missed) = shop.runs();
     let failed_without_excuse = done.iter().filter(|done| !done.may_fail_calls).map(|done| done.calls.failed).sum();
     Ok(Day {
         name: "day",
@@ -116,7 +117,7 @@ pub(crate) fn live(common: &Common, arguments: &Arguments) -> Result<Day, Failur
     })
 }
 
-fn operate(shop: &mut Shop, arguments: &Arguments, done: &mut Vec<FinishedOperation>) -> Result<(), Failure> {
+fn operate(shop: &mut Shop, arguments: &DayArguments, done: &mut Vec<FinishedOperation>) -> Result<(), Failure> {
     if arguments.from.is_some() {
         Operation::UPGRADE.into_iter().try_for_each(|operation| do_one(shop, operation, done))?;
         shop.has_old_agents = false;
@@ -125,7 +126,8 @@ fn operate(shop: &mut Shop, arguments: &Arguments, done: &mut Vec<FinishedOperat
     if arguments.short {
         return Operation::SHORT.into_iter().try_for_each(|operation| do_one(shop, operation, done));
     }
-    let (mut random, began) = (Random::new(arguments.seed), Instant::now());
+    let mut random = Random::new(arguments.seed);
+    let began = Instant::now();
     while began.elapsed() < Duration::from_secs(arguments.minutes * 60) {
         do_one(shop, Operation::draw(&mut random), done)?;
     }
@@ -134,7 +136,8 @@ fn operate(shop: &mut Shop, arguments: &Arguments, done: &mut Vec<FinishedOperat
 
 /// Performs an operation, waits until the cluster is as declared, and checks that an event reports the operation.
 fn do_one(shop: &mut Shop, operation: Operation, done: &mut Vec<FinishedOperation>) -> Result<(), Failure> {
-    let (began, before) = (Instant::now(), shop.customer.calls());
+    let began = Instant::now();
+    let before = shop.customer.calls();
     let last = shop.events_since(0)?.last().map_or(0, |event| event.number);
     let outcome = operation.perform(shop).and_then(|()| shop.settle());
     let calls = shop.customer.calls().since(&before);
@@ -157,11 +160,11 @@ fn do_one(shop: &mut Shop, operation: Operation, done: &mut Vec<FinishedOperatio
 }
 
 /// Prints all that helps to find out why the day failed, and returns the error with its last operation.
-fn report(shop: &Shop, arguments: &Arguments, done: &[FinishedOperation], failure: Failure) -> Failure {
+fn report(shop: &Shop, arguments: &DayArguments, done: &[FinishedOperation], failure: Failure) -> Failure {
     if interrupt::check().is_err() {
         return "interrupted".into();
     }
-    let events = shop.fleet.said(&["events", "-n", "60"]).unwrap_or_else(|error| error.to_string());
+    let events = shop.fleet.output_of(&["events", "-n", "60"]).unwrap_or_else(|error| error.to_string());
     say(&format!("{}--- events\n{events}", shop.fleet.ends_of_logs(25)));
     for FinishedOperation { operation, seconds, .. } in done {
         say(&format!("{seconds:>6.1} s  {operation}"));

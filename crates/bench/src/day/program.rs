@@ -34,8 +34,8 @@ pub(crate) fn serve(program: &Program) -> Result<(), Failure> {
     let variable = |name: &str| std::env::var(name).map_err(|_| format!("{name} is not set"));
     let listener = TcpListener::bind(format!("{}:{}", variable("ICEFIELD_ADDRESS")?, variable("PORT_HTTP")?))?;
     let answer = match program.kind {
-        Kind::Web => Answer::Text(web_answer(&program.release, &variable("KEY")?)),
-        Kind::Counter => Answer::Count(Counter::open(&Path::new(&variable("VOLUME_DATA")?).join("calls"))?),
+        Kind::Web => Response::Text(web_answer(&program.release, &variable("KEY")?)),
+        Kind::Counter => Response::Count(Counter::open(&Path::new(&variable("VOLUME_DATA")?).join("calls"))?),
     };
     std::thread::scope(|scope| {
         for caller in listener.incoming().flatten() {
@@ -51,12 +51,12 @@ pub(super) fn web_answer(release: &str, key: &str) -> String {
     format!("release {release}, key {key}")
 }
 
-enum Answer {
+enum Response {
     Text(String),
     Count(Counter),
 }
 
-impl Answer {
+impl Response {
     fn give(&self, caller: TcpStream) -> io::Result<()> {
         caller.set_read_timeout(Some(PATIENCE))?;
         caller.set_write_timeout(Some(PATIENCE))?;

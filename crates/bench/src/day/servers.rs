@@ -69,22 +69,25 @@ pub(super) fn back_up_and_restore(shop: &mut Shop) -> Result<(), Failure> {
     let server = shop.fleet.new_server()?;
     shop.fleet.set_plugged(&server, false)?;
     let path = |name: &str| shop.fleet.path(&server).join(name).display().to_string();
-    let (file, key, data) = (path("backup"), path("backup.key"), path("data"));
+    let file = path("backup");
+    let key = path("backup.key");
+    let data = path("data");
     shop.fleet.ok(&["backup", &file, "--key-out", &key])?;
     let expected = revisions(&shop.status()?);
 
-    let (url, home) = (shop.fleet.url(&server), format!("{server}/home"));
+    let url = shop.fleet.url(&server);
+    let home = format!("{server}/home");
     let listen = url.trim_start_matches("https://");
     let restore = ["restore", &file, "--key", &key, "--name", &server, "--listen", listen, "--data", &data];
-    shop.fleet.said_on(&server, &home, &restore)?;
+    shop.fleet.output_on(&server, &home, &restore)?;
     shop.fleet.start_server(&server, &[])?;
     // The operator's token may name an authority that has been replaced since.
     let token = shop.fleet.until("the restored server to answer", |fleet| {
         let recover = ["token", "recover", "--server", &url, "--data", &data];
-        fleet.said_on(&server, &home, &recover).map_err(|error| error.to_string())
+        fleet.output_on(&server, &home, &recover).map_err(|error| error.to_string())
     })?;
-    shop.fleet.said_on(&server, &home, &["login", &url, "--token", token.trim()])?;
-    let restored = serde_json::from_str(&shop.fleet.said_on(&server, &home, &["status", "--json"])?)?;
+    shop.fleet.output_on(&server, &home, &["login", &url, "--token", token.trim()])?;
+    let restored = serde_json::from_str(&shop.fleet.output_on(&server, &home, &["status", "--json"])?)?;
     let restored = revisions(&restored);
     if restored != expected {
         return Err(format!("the backup knows {restored:?} instead of {expected:?}").into());

@@ -122,7 +122,8 @@ impl Shop {
         if !self.customer.is_content() {
             return Err("calls of the website fail".into());
         }
-        let (answers, expected) = (self.customer.answers(), self.declared.answer(self.key));
+        let answers = self.customer.answers();
+        let expected = self.declared.answer(self.key);
         if !answers.iter().eq([&expected]) {
             return Err(format!("the website answers {answers:?} instead of {expected:?}"));
         }
@@ -154,9 +155,9 @@ impl Shop {
     /// Records the minutes in which the job ran, because the cluster keeps only its last runs.
     fn note_runs(&mut self) -> Result<(), Failure> {
         let history: JobHistory = self.fleet.read(&["job", "history", "tick", "--json"])?;
-        let went_well =
+        let succeeded =
             |run: &&icefield_api::JobRun| run.cause == RunCause::Schedule && run.outcome == Some(RunOutcome::Succeeded);
-        self.ran.extend(history.runs.iter().filter(went_well).map(|run| run.asked.millis() / MINUTE));
+        self.ran.extend(history.runs.iter().filter(succeeded).map(|run| run.asked.millis() / MINUTE));
         Ok(())
     }
 

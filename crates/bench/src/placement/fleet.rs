@@ -5,13 +5,13 @@ use icefield_spec::{Bytes, Cpu, Name, Quota, Run, Service, ServiceName, Unit};
 
 /// The nodes, services and quotas that an engine is given before anything runs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fleet {
+pub(crate) struct InitialFleet {
     pub(crate) hosts: BTreeMap<Name, Host>,
     pub(crate) services: BTreeMap<ServiceName, Vec<Demand>>,
     pub(crate) quotas: BTreeMap<Name, Quota>,
 }
 
-impl Fleet {
+impl InitialFleet {
     pub(crate) fn add_host(&mut self, host: Host) {
         self.hosts.insert(host.name.clone(), host);
     }

@@ -88,7 +88,8 @@ impl Large {
     pub(crate) fn measure(sizes: &Sizes, runs: u32, changes: u32) -> Option<Self> {
         let (mut all_timings, mut violations, mut last): (Vec<Timings>, _, Option<TimedEngine>) =
             (Vec::new(), Violations::default(), None);
-        let (mut unplaced, mut checking) = (0, Duration::ZERO);
+        let mut unplaced = 0;
+        let mut checking = Duration::ZERO;
         for _ in 0..runs {
             // The previous run is dropped first, since two at once would take twice the memory.
             if let Some(before) = last.take() {
@@ -113,7 +114,8 @@ impl Large {
         let peak_memory_bytes = all_timings.first()?.peak_memory;
         all_timings.sort_by_key(|timings| timings.solve);
         let cold = all_timings.get(all_timings.len() / 2)?;
-        let (node_lost, service_scaled) = (lost.compared_with(GOAL_LOST), scaled.compared_with(GOAL_SCALED));
+        let node_lost = lost.compared_with(GOAL_LOST);
+        let service_scaled = scaled.compared_with(GOAL_SCALED);
         let within = cold.solve <= GOAL && peak_memory_bytes <= GOAL_MEMORY && node_lost.met && service_scaled.met;
         Some(Self {
             name: "placement",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_spec::{Bytes, Condition, Cpu, Layout, Port, Prefer, Quota, Reserve, Service, Spread};
 
-use super::fleet::{Fleet, host, name, service, zone};
+use super::fleet::{InitialFleet, host, name, service, zone};
 use super::sizes::Sizes;
 use crate::random::Random;
 
@@ -17,9 +17,9 @@ const RACKS: u32 = 40;
 const NAMESPACES: u32 = 10;
 
 /// Makes the fleet. The nodes are as large as the services need.
-pub(super) fn fleet(sizes: &Sizes) -> Fleet {
+pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut random = Random::new(sizes.seed);
-    let mut fleet = Fleet::default();
+    let mut fleet = InitialFleet::default();
     for (number, replicas) in (0..).zip(sizes.split_apart()) {
         let cpu = *random.one_of(&[20, 50, 100, 100, 200, 400]);
         let memory = *random.one_of(&[32, 64, 128, 256, 512]) << 20;
@@ -41,7 +41,9 @@ fn rules(number: u32, service: &mut Service, random: &mut Random) {
     }
     match number % 20 {
         3 => service.unit.ports = port(Port::Fixed(1024 + (number / 20 % 8_000) as u16)),
-        5 | 12 => drop(service.rules.require.insert("disk".into(), Condition::one_of(["ssd"]))),
+        5 | 12 => {
+            service.rules.require.insert("disk".into(), Condition::one_of(["ssd"]));
+        }
         7 | 14 => {
             let value = zone(random.below(3) as u32);
             service.rules.prefer = vec![Prefer { label: "zone".into(), value, weight: 50 }];
@@ -57,7 +59,7 @@ fn rules(number: u32, service: &mut Service, random: &mut Random) {
 }
 
 /// Sets quotas that are a fifth larger than what each namespace's services need.
-fn quotas(fleet: &mut Fleet) {
+fn quotas(fleet: &mut InitialFleet) {
     for demand in fleet.services.values().flatten() {
         let Some(namespace) = demand.namespace.clone() else { continue };
         let quota = fleet.quotas.entry(namespace).or_default();
@@ -70,12 +72,13 @@ fn quotas(fleet: &mut Fleet) {
 }
 
 /// Adds nodes of which the services use the shares above. Each node has a reserve in addition.
-fn nodes(fleet: &mut Fleet, count: u32) {
+fn nodes(fleet: &mut InitialFleet, count: u32) {
     let demands = || fleet.services.values().flatten();
     let need = |of: fn(&icefield_placement::Demand) -> u64| {
         demands().map(|demand| demand.indexes.len() as u64 * of(demand)).sum::<u64>()
     };
-    let (cpu, memory) = (need(|demand| demand.cpu.millis()), need(|demand| demand.memory.get()));
+    let cpu = need(|demand| demand.cpu.millis());
+    let memory = need(|demand| demand.memory.get());
     let size = |number: u32| NODE_SIZES[number as usize / 3 % 3];
     let parts: u64 = (0..count).map(size).sum();
     // Even with few replicas, the largest one must fit on the smallest node.

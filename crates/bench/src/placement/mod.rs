@@ -22,7 +22,7 @@ use sizes::Sizes;
 
 /// The workload to place.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Arguments {
+pub(crate) struct PlacementArguments {
     /// Workload of scheduler_perf; without it, a realistic mix and small changes to it
     #[arg(long, value_enum)]
     pub(crate) shape: Option<Shape>,
@@ -52,7 +52,7 @@ fn up_to(most: u64) -> RangedU64ValueParser<u32> {
 }
 
 /// Measures one of the shapes.
-pub(crate) fn measure_shape(arguments: &Arguments, shape: Shape) -> Result<ShapeFigure, Failure> {
+pub(crate) fn measure_shape(arguments: &PlacementArguments, shape: Shape) -> Result<ShapeFigure, Failure> {
     let nodes = arguments.nodes.unwrap_or_else(|| shape.nodes());
     let replicas = arguments.replicas.unwrap_or_else(|| shape.replicas(nodes));
     let sizes = Sizes { nodes, replicas, services: arguments.services, seed: arguments.seed };
@@ -63,8 +63,9 @@ pub(crate) fn measure_shape(arguments: &Arguments, shape: Shape) -> Result<Shape
 }
 
 /// Measures the realistic mix.
-pub(crate) fn measure_large(arguments: &Arguments) -> Result<Large, Failure> {
-    let (nodes, replicas) = (arguments.nodes.unwrap_or(10_000), arguments.replicas.unwrap_or(1_000_000));
+pub(crate) fn measure_large(arguments: &PlacementArguments) -> Result<Large, Failure> {
+    let nodes = arguments.nodes.unwrap_or(10_000);
+    let replicas = arguments.replicas.unwrap_or(1_000_000);
     let sizes = Sizes { nodes, replicas, services: arguments.services, seed: arguments.seed };
     Large::measure(&sizes, arguments.runs.unwrap_or(1), arguments.changes).ok_or_else(|| "nothing was run".into())
 }

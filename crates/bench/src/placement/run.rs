@@ -8,7 +8,7 @@ use super::timed_engine::{TimedEngine, Timings};
 
 /// The results of running a shape once.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct ShapeRun {
     /// The number of nodes that are not lost at the end. `replicas` and `services` count what is wanted then.
     pub(crate) nodes: u64,
     pub(crate) replicas: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Run {
     pub(crate) more: BTreeMap<&'static str, u64>,
 }
 
-impl Run {
+impl ShapeRun {
     /// Ends a run in which `placed` replicas took the time `took`, and checks its placement. `cold` is true if
     /// everything was placed in one go.
     pub(crate) fn new(engine: &mut TimedEngine, timings: Timings, took: Duration, placed: u64, cold: bool) -> Self {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::checker::Violations;
-use super::run::Run;
+use super::run::ShapeRun;
 use super::shape::Shape;
 use super::sizes::Sizes;
 use crate::machine::Machine;
@@ -73,13 +73,18 @@ pub(crate) struct ShapeFigure {
 impl ShapeFigure {
     /// Makes the figure of these runs, or `None` if there are none. `inspection` is an additional run that was not
     /// timed, but checked more often.
-    pub(crate) fn new(shape: Shape, sizes: &Sizes, mut runs: Vec<Run>, inspection: Option<&Run>) -> Option<Self> {
+    pub(crate) fn new(
+        shape: Shape,
+        sizes: &Sizes,
+        mut runs: Vec<ShapeRun>,
+        inspection: Option<&ShapeRun>,
+    ) -> Option<Self> {
         runs.sort_by_key(|run| run.took);
         let mut violations = Violations::default();
         runs.iter().chain(inspection).for_each(|run| violations.add(run.violations.clone()));
         let end = runs.first()?.fingerprint;
         let same_every_time = runs.iter().chain(inspection).all(|run| run.fingerprint == end);
-        let sound = same_every_time && runs.iter().chain(inspection).all(Run::sound);
+        let sound = same_every_time && runs.iter().chain(inspection).all(ShapeRun::sound);
         // The peak only rises, so the smallest value is that of the first run. Later ones include the memory of the
         // first run's checker.
         let peak_memory_bytes = runs.iter().map(|run| run.timings.peak_memory).min()?;

@@ -6,7 +6,7 @@ use icefield_spec::{Name, ServiceName};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::checker::{self, Violations};
-use super::fleet::Fleet;
+use super::fleet::InitialFleet;
 use super::memory;
 
 /// An engine, together with its input and its decisions so far, which the checker needs.
@@ -14,7 +14,7 @@ use super::memory;
 /// Only the engine's own work is timed, not the bookkeeping here.
 pub(crate) struct TimedEngine {
     engine: Engine,
-    pub(crate) fleet: Fleet,
+    pub(crate) fleet: InitialFleet,
     placement: Placement,
     unplaced: Vec<Unplaced>,
     timings: Timings,
@@ -51,9 +51,10 @@ impl Timings {
 
 impl TimedEngine {
     /// Creates an engine and gives it `fleet`. It has not decided anything yet.
-    pub(crate) fn new(fleet: Fleet) -> Self {
+    pub(crate) fn new(fleet: InitialFleet) -> Self {
         let mut timings = Timings::default();
-        let (hosts, services) = (fleet.hosts.clone(), fleet.services.clone());
+        let hosts = fleet.hosts.clone();
+        let services = fleet.services.clone();
         let quotas = fleet.quotas.clone();
         let mut engine = Engine::new();
         time(&mut timings.feed, || {
@@ -162,8 +163,9 @@ impl TimedEngine {
 
     /// Checks the present placement. `cold` is true if every replica was placed in one go.
     pub(crate) fn check(&mut self, cold: bool) {
-        let Fleet { hosts, services, quotas } = &self.fleet;
-        let (placement, unplaced) = (&self.placement, self.unplaced.as_slice());
+        let InitialFleet { hosts, services, quotas } = &self.fleet;
+        let placement = &self.placement;
+        let unplaced = self.unplaced.as_slice();
         let violations = checker::check(&checker::Case { hosts, services, quotas, placement, unplaced, cold });
         self.violations.add(violations);
     }

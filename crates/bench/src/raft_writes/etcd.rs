@@ -12,16 +12,17 @@ use crate::processes::Processes;
 use crate::server_group::free_addresses;
 
 /// Three members of etcd on loopback. They are killed when this value is dropped.
-pub(super) struct Group {
+pub(super) struct EtcdGroup {
     members: Processes,
     clients: Vec<String>,
     _home: TempDir,
 }
 
-impl Group {
+impl EtcdGroup {
     pub(super) async fn start() -> Result<Self, Failure> {
         let home = tempfile::tempdir()?;
-        let (clients, peers) = (free_addresses(3)?, free_addresses(3)?);
+        let clients = free_addresses(3)?;
+        let peers = free_addresses(3)?;
         let cluster: Vec<String> = peers.iter().enumerate().map(|(at, peer)| format!("m{at}=http://{peer}")).collect();
         let mut group = Self { members: Processes::default(), clients, _home: home };
         for (at, peer) in peers.iter().enumerate() {

@@ -7,14 +7,14 @@ use super::VALUE;
 use super::load::Writer;
 
 /// A minimal client of etcd: it calls gRPC's `etcdserverpb.KV/Put` on an HTTP/2 connection of its own.
-pub(super) struct Connection {
+pub(super) struct EtcdConnection {
     send: SendRequest<Bytes>,
     uri: String,
     client: usize,
     number: u64,
 }
 
-impl Connection {
+impl EtcdConnection {
     pub(super) async fn open(address: String, client: usize) -> Result<Self, String> {
         let fail = |error: &dyn std::fmt::Display| format!("{address}: {error}");
         let stream = TcpStream::connect(&address).await.map_err(|error| fail(&error))?;
@@ -48,7 +48,7 @@ impl Connection {
     }
 }
 
-impl Writer for Connection {
+impl Writer for EtcdConnection {
     async fn write(&mut self) -> Result<(), String> {
         self.put().await.map_err(|error| format!("{}: {error}", self.uri))
     }

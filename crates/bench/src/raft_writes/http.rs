@@ -5,20 +5,20 @@ use super::load::Writer;
 use crate::connection::Connection;
 
 /// A client of Icefield. Each of its writes adds a note to the events.
-pub(super) struct Notes {
+pub(super) struct NoteWriter {
     connection: Connection,
     client: usize,
     number: u64,
 }
 
-impl Notes {
+impl NoteWriter {
     pub(super) async fn open(address: String, client: usize) -> Result<Self, String> {
         let connection = Connection::open(address.clone()).await.map_err(|error| format!("{address}: {error}"))?;
         Ok(Self { connection, client, number: 0 })
     }
 }
 
-impl Writer for Notes {
+impl Writer for NoteWriter {
     async fn write(&mut self) -> Result<(), String> {
         self.number += 1;
         let text = format!("{:0>width$}", format!("{} {}", self.client, self.number), width = VALUE);

@@ -20,12 +20,12 @@ pub(super) struct Load {
 }
 
 /// The time that each write took, and the length of the whole run.
-pub(super) struct Run {
+pub(super) struct WriteRun {
     times: Vec<Duration>,
     length: Duration,
 }
 
-impl Run {
+impl WriteRun {
     /// Returns the number of writes per second.
     pub(super) fn rate(&self) -> f64 {
         self.times.len() as f64 / self.length.as_secs_f64()
@@ -33,7 +33,7 @@ impl Run {
 }
 
 impl Load {
-    pub(super) async fn run<W: Writer, F>(self, open: impl Fn(usize) -> F) -> Result<Run, Failure>
+    pub(super) async fn run<W: Writer, F>(self, open: impl Fn(usize) -> F) -> Result<WriteRun, Failure>
     where
         F: Future<Output = Result<W, String>>,
     {
@@ -58,13 +58,13 @@ impl Load {
         while let Some(ended) = clients.join_next().await {
             times.extend(ended??);
         }
-        Ok(Run { times, length: began.elapsed() })
+        Ok(WriteRun { times, length: began.elapsed() })
     }
 }
 
 /// The results of one system over all rounds.
 #[derive(Debug, Serialize)]
-pub(super) struct Outcome {
+pub(super) struct WriteResults {
     /// The writes per second of each round.
     writes_per_second: Vec<f64>,
     /// The median time of a write over all rounds, in milliseconds. `p99_ms` is the 99th percentile.
@@ -72,8 +72,8 @@ pub(super) struct Outcome {
     p99_ms: f64,
 }
 
-impl Outcome {
-    pub(super) fn of(runs: Vec<Run>) -> Self {
+impl WriteResults {
+    pub(super) fn of(runs: Vec<WriteRun>) -> Self {
         let writes_per_second = runs.iter().map(|run| run.rate().round()).collect();
         let mut times: Vec<Duration> = runs.into_iter().flat_map(|run| run.times).collect();
         times.sort();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use self::load::{Load, Outcome};
+use self::load::{Load, WriteResults};
 use crate::machine::Machine;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
@@ -23,8 +23,8 @@ pub(crate) struct RaftWrites {
     clients: usize,
     rounds: usize,
     seconds_each: f64,
-    icefield: Outcome,
-    etcd: Outcome,
+    icefield: WriteResults,
+    etcd: WriteResults,
     etcd_version: String,
     /// Icefield's writes per second divided by etcd's: the median over the rounds.
     ratio: f64,
@@ -45,14 +45,16 @@ pub(crate) async fn measure(
 ) -> Result<RaftWrites, Failure> {
     let icefield = ServerGroup::start(common).await?;
     let leader = icefield.leader().await?;
-    let etcd = etcd::Group::start().await?;
+    let etcd = etcd::EtcdGroup::start().await?;
     let etcd_leader = etcd.leader().await?;
-    let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
+    let mut ratios = Vec::new();
     let load = Load { clients, length: each };
     // The first round warms up both systems and does not count.
     for round in 0..=rounds {
-        let our = load.run(|client| http::Notes::open(leader.clone(), client)).await?;
-        let their = load.run(|client| grpc::Connection::open(etcd_leader.clone(), client)).await?;
+        let our = load.run(|client| http::NoteWriter::open(leader.clone(), client)).await?;
+        let their = load.run(|client| grpc::EtcdConnection::open(etcd_leader.clone(), client)).await?;
         if round > 0 {
             ratios.push(our.rate() / their.rate());
             ours.push(our);
@@ -68,8 +70,8 @@ pub(crate) async fn measure(
         clients,
         rounds,
         seconds_each: each.as_secs_f64(),
-        icefield: Outcome::of(ours),
-        etcd: Outcome::of(theirs),
+        icefield: WriteResults::of(ours),
+        etcd: WriteResults::of(theirs),
         etcd_version: etcd::version()?,
         ratio,
         goal,

@@ -93,7 +93,8 @@ impl View<'_> {
     fn balances(&self) -> i128 {
         let mut cost = 0;
         for balance in &self.instance.balances {
-            let (first, second) = (self.use_of(balance.first as usize), self.use_of(balance.second as usize));
+            let first = self.use_of(balance.first as usize);
+            let second = self.use_of(balance.second as usize);
             for (number, machine) in self.instance.machines.iter().enumerate() {
                 let free_first = i128::from(machine.capacity[balance.first as usize]) - first[number];
                 let free_second = i128::from(machine.capacity[balance.second as usize]) - second[number];
@@ -105,10 +106,12 @@ impl View<'_> {
     }
 
     fn moves(&self) -> i128 {
-        let (mut processes, mut machines) = (0, 0);
+        let mut processes = 0;
+        let mut machines = 0;
         let mut services: BTreeMap<u32, i128> = BTreeMap::new();
         for (number, process) in self.instance.processes.iter().enumerate() {
-            let (from, to) = (self.initial[number], self.assignment[number]);
+            let from = self.initial[number];
+            let to = self.assignment[number];
             if from != to {
                 processes += i128::from(process.move_cost);
                 *services.entry(process.service).or_default() += 1;

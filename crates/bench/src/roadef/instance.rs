@@ -4,7 +4,7 @@ use super::numbers::Numbers;
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) resources: Vec<Resource>,
-    pub(super) machines: Vec<Machine>,
+    pub(super) machines: Vec<RoadefMachine>,
     pub(super) services: Vec<Service>,
     pub(super) processes: Vec<Process>,
     pub(super) balances: Vec<Balance>,
@@ -20,7 +20,7 @@ pub(super) struct Resource {
 }
 
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct RoadefMachine {
     pub(super) neighbourhood: i64,
     pub(super) location: i64,
     /// The capacity for each resource.
@@ -65,8 +65,8 @@ impl Instance {
         let resources: Vec<Resource> =
             (0..count).map(|index| Resource::parse(numbers, index)).collect::<Result<_, _>>()?;
         let count = numbers.count(|| "the number of machines".into())?;
-        let machine = |index| Machine::parse(numbers, index, resources.len(), count);
-        let machines: Vec<Machine> = (0..count).map(machine).collect::<Result<_, _>>()?;
+        let machine = |index| RoadefMachine::parse(numbers, index, resources.len(), count);
+        let machines: Vec<RoadefMachine> = (0..count).map(machine).collect::<Result<_, _>>()?;
         let count = numbers.count(|| "the number of services".into())?;
         let services: Vec<Service> =
             (0..count).map(|index| Service::parse(numbers, index, count)).collect::<Result<_, _>>()?;
@@ -109,15 +109,15 @@ impl Resource {
     }
 }
 
-impl Machine {
+impl RoadefMachine {
     fn parse(numbers: &mut Numbers<'_>, index: usize, resources: usize, machines: usize) -> Result<Self, String> {
         let neighbourhood = numbers.amount(|| format!("the neighbourhood of machine {index}"))?;
         let location = numbers.amount(|| format!("the location of machine {index}"))?;
         let mut list = |what: &str, count: usize| -> Result<Vec<i64>, String> {
             (0..count).map(|at| numbers.amount(|| format!("{what} {at} of machine {index}"))).collect()
         };
-        let (capacity, safety) =
-            (list("the capacity of resource", resources)?, list("the safety capacity of resource", resources)?);
+        let capacity = list("the capacity of resource", resources)?;
+        let safety = list("the safety capacity of resource", resources)?;
         Ok(Self {
             neighbourhood,
             location,

@@ -21,21 +21,21 @@ pub(super) struct Agents {
 }
 
 /// One simulated agent.
-struct Agent {
+struct RolloutAgent {
     node: Name,
     client: Client,
-    machine: Mutex<Machine>,
+    machine: Mutex<SimulatedNode>,
     news: Notify,
 }
 
 #[derive(Default)]
-struct Machine {
+struct SimulatedNode {
     generation: GenerationNumber,
     plan: Option<NodePlan>,
-    processes: BTreeMap<ReplicaId, Process>,
+    processes: BTreeMap<ReplicaId, SimulatedProcess>,
 }
 
-struct Process {
+struct SimulatedProcess {
     revision: Revision,
     state: ReplicaState,
     since: Instant,
@@ -49,7 +49,7 @@ impl Agents {
         let mut tasks = JoinSet::new();
         for node in nodes {
             let agent =
-                Arc::new(Agent { node, client: client.clone(), machine: Mutex::default(), news: Notify::new() });
+                Arc::new(RolloutAgent { node, client: client.clone(), machine: Mutex::default(), news: Notify::new() });
             tasks.spawn(Arc::clone(&agent).follow());
             tasks.spawn(agent.report());
         }
@@ -57,7 +57,7 @@ impl Agents {
     }
 }
 
-impl Agent {
+impl RolloutAgent {
     /// The pause after a request that failed or brought no plan.
     const PAUSE: Duration = Duration::from_millis(50);
 
@@ -79,11 +79,13 @@ impl Agent {
 
     /// Reports the state of its replicas regularly, and at once when it changes.
     async fn report(self: Arc<Self>) {
-        let (mut every, mut number, mut told) = (Duration::from_millis(250), 0, None);
+        let mut every = Duration::from_millis(250);
+        let mut number = 0;
+        let mut reported = None;
         loop {
             let sent = Instant::now();
             let (content, next) = self.machine().pass(sent);
-            let reply = if told.as_ref() == Some(&content) {
+            let reply = if reported.as_ref() == Some(&content) {
                 self.client.alive(&self.node, &Alive { started: Timestamp::from_millis(1), number }).await
             } else {
                 number += 1;
@@ -91,10 +93,10 @@ impl Agent {
             };
             match reply {
                 Ok(reply) => {
-                    told = (!reply.unknown).then_some(content);
+                    reported = (!reply.unknown).then_some(content);
                     every = reply.every.duration();
                 }
-                Err(_) => told = None,
+                Err(_) => reported = None,
             }
             let until = next.map_or(sent + every, |next| next.min(sent + every));
             // A replica's state changes by a new plan or by the passing of time.
@@ -115,7 +117,7 @@ impl Agent {
         }
     }
 
-    fn machine(&self) -> MutexGuard<'_, Machine> {
+    fn machine(&self) -> MutexGuard<'_, SimulatedNode> {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -123,7 +125,7 @@ impl Agent {
 /// The part of a report that does not change by itself as time passes: the generation and the replicas' states.
 type ReportContent = (GenerationNumber, Vec<(ReplicaId, Revision, ReplicaState)>);
 
-impl Machine {
+impl SimulatedNode {
     /// Brings the replicas to their state at `now`. Returns the content of the next report, and the time of the next
     /// change.
     fn pass(&mut self, now: Instant) -> (ReportContent, Option<Instant>) {
@@ -139,8 +141,12 @@ impl Machine {
             process.leaves.is_none_or(|leaves| leaves > now)
         });
         for (replica, planned) in &plan.replicas {
-            let starts =
-                || Process { revision: planned.revision, state: ReplicaState::Starting, since: now, leaves: None };
+            let starts = || SimulatedProcess {
+                revision: planned.revision,
+                state: ReplicaState::Starting,
+                since: now,
+                leaves: None,
+            };
             let process = processes.entry(replica.clone()).or_insert_with(starts);
             if process.state == ReplicaState::Starting && process.since + WARM_UP <= now {
                 (process.state, process.since) = (ReplicaState::Healthy, process.since + WARM_UP);
@@ -156,7 +162,7 @@ impl Machine {
     }
 }
 
-impl Process {
+impl SimulatedProcess {
     fn shown(&self) -> ReplicaState {
         if self.leaves.is_some() { ReplicaState::Stopping } else { self.state }
     }

@@ -10,14 +10,14 @@ use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::fleet::Fleet;
+use super::fleet::SimulatedFleet;
 use crate::connection::Connection;
 
 /// A simulated agent. It sends heartbeats as often as the servers ask for, waits for its next generation on a second
 /// connection, and reports each replica as healthy as soon as it knows of it. It starts no process.
 pub(super) struct Agent {
     node: Name,
-    fleet: Arc<Fleet>,
+    fleet: Arc<SimulatedFleet>,
     report: Mutex<Report>,
     /// The number of the present report. It rises with each change.
     changed: watch::Sender<u64>,
@@ -40,8 +40,9 @@ impl Agent {
     /// The value that the agent reports as the start of its process. Any constant works.
     const STARTED: Timestamp = Timestamp::from_millis(1);
 
-    pub(super) fn new(node: Name, fleet: Arc<Fleet>) -> Arc<Self> {
-        let (report, changed) = (Mutex::default(), watch::Sender::new(1));
+    pub(super) fn new(node: Name, fleet: Arc<SimulatedFleet>) -> Arc<Self> {
+        let report = Mutex::default();
+        let changed = watch::Sender::new(1);
         Arc::new(Self { node, fleet, report, changed })
     }
 
@@ -69,8 +70,8 @@ impl Agent {
     /// Sends heartbeats over one connection until one fails.
     async fn beat(&self, changed: &mut watch::Receiver<u64>, server: usize) -> io::Result<()> {
         let mut connection = Connection::open(self.fleet.server(server)).await?;
-        let (alive_path, full_path) =
-            (format!("/v1/nodes/{}/alive", self.node), format!("/v1/nodes/{}/heartbeat", self.node));
+        let alive_path = format!("/v1/nodes/{}/alive", self.node);
+        let full_path = format!("/v1/nodes/{}/heartbeat", self.node);
         let mut known = None;
         loop {
             let number = *changed.borrow_and_update();

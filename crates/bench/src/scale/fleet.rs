@@ -3,7 +3,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The state that all simulated agents share: the servers' addresses, and counters.
-pub(super) struct Fleet {
+pub(super) struct SimulatedFleet {
     /// The addresses of the servers.
     addresses: Vec<String>,
     /// The index of the server that agents connect to first.
@@ -24,7 +24,7 @@ pub(super) struct Heartbeats {
     micros: Vec<u32>,
 }
 
-impl Fleet {
+impl SimulatedFleet {
     pub(super) fn new(addresses: Vec<String>) -> Self {
         Self {
             addresses,

@@ -12,14 +12,14 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use self::agent::Agent;
-use self::fleet::Fleet;
+use self::fleet::SimulatedFleet;
 use crate::machine::Machine;
 use crate::server_group::{ServerGroup, resident_kib};
 use crate::{Common, Failure};
 
 /// The size of the fleet, and the length of the measurement.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ScaleArguments {
     /// Number of agents
     #[arg(long, default_value_t = 5_000)]
     nodes: u32,
@@ -90,12 +90,12 @@ const TOGETHER: usize = 100;
 /// architectures of Linux.
 const TICK_MS: u64 = 10;
 
-pub(crate) async fn measure(common: &Common, arguments: Arguments) -> Result<Scale, Failure> {
-    let Arguments { nodes, replicas, seconds } = arguments;
+pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Result<Scale, Failure> {
+    let ScaleArguments { nodes, replicas, seconds } = arguments;
     allow_connections()?;
     let servers = ServerGroup::start(common).await?;
     servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, 0)?)).await?;
-    let fleet = Arc::new(Fleet::new(servers.addresses.clone()));
+    let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone()));
     fleet.prefer(&servers.leader().await?);
 
     let began = Instant::now();
@@ -150,13 +150,14 @@ fn allow_connections() -> Result<(), Failure> {
     Ok(setrlimit(Resource::Nofile, files)?)
 }
 
-async fn steady(servers: &ServerGroup, fleet: &Fleet, length: Duration) -> Result<SteadyLoad, Failure> {
+async fn steady(servers: &ServerGroup, fleet: &SimulatedFleet, length: Duration) -> Result<SteadyLoad, Failure> {
     drop(fleet.take_heartbeats());
     let pids = servers.pids();
     let before: Vec<Duration> = pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<_, _>>()?;
     let began = Instant::now();
     tokio::time::sleep(length).await;
-    let (seconds, mut heartbeats) = (began.elapsed().as_secs_f64(), fleet.take_heartbeats());
+    let seconds = began.elapsed().as_secs_f64();
+    let mut heartbeats = fleet.take_heartbeats();
     let mut cpu_percent = Vec::new();
     for (pid, before) in pids.iter().zip(before) {
         cpu_percent.push((cpu_time(*pid)? - before).as_secs_f64() / seconds * 100.0);
@@ -198,11 +199,13 @@ fn spec(nodes: u32, replicas: u32) -> Result<Spec, Failure> {
     }))?)
 }
 
-async fn until(fleet: &Fleet, is_so: impl Fn(&Fleet) -> bool) -> Result<(), Failure> {
+async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&SimulatedFleet) -> bool) -> Result<(), Failure> {
     let began = Instant::now();
     while !is_so(fleet) {
         if began.elapsed() > PATIENCE {
-            let (agents, replicas, failure) = (fleet.agents(), fleet.replicas(), fleet.failures().1);
+            let agents = fleet.agents();
+            let replicas = fleet.replicas();
+            let failure = fleet.failures().1;
             return Err(format!(
                 "after {} s {agents} agents are registered and {replicas} replicas placed; the first failure: {}",
                 PATIENCE.as_secs(),

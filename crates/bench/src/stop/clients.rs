@@ -59,7 +59,8 @@ impl Clients {
 
 fn run(dns: SocketAddr, number: usize, is_over: &AtomicBool) -> Result<Requests, Failure> {
     let mut requests = Requests::default();
-    let (mut replicas, mut asked) = (resolve(dns)?, Instant::now());
+    let mut replicas = resolve(dns)?;
+    let mut asked = Instant::now();
     let mut next = number;
     while !is_over.load(Ordering::Relaxed) {
         if asked.elapsed() >= TTL {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-pub(crate) use self::server::{Arguments as ServerArguments, serve};
+pub(crate) use self::server::{ServerArguments, serve};
 use crate::dev_cluster::{DevCluster, all_healthy};
 use crate::machine::Machine;
 use crate::{Common, Failure};

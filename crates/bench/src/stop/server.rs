@@ -10,12 +10,12 @@ use crate::Failure;
 
 /// The options of a web server that ends gracefully.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ServerArguments {
     port: u16,
 }
 
 /// Answers requests until SIGTERM. Then it accepts no more connections, and ends when all requests are answered.
-pub(crate) async fn serve(arguments: Arguments) -> Result<(), Failure> {
+pub(crate) async fn serve(arguments: ServerArguments) -> Result<(), Failure> {
     let host = std::env::var("ICEFIELD_ADDRESS").unwrap_or_else(|_| "0.0.0.0".into());
     let listener = TcpListener::bind((host, arguments.port)).await?;
     let mut end = signal(SignalKind::terminate())?;

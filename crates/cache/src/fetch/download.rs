@@ -57,7 +57,8 @@ struct Partial {
 
 impl Partial {
     fn begin(folder: &Folder, info: NarInfo, unpack: bool) -> io::Result<Self> {
-        let (mut checker, draft) = (Checker::new(&info.compression, info.nar_size)?, folder.draft()?);
+        let mut checker = Checker::new(&info.compression, info.nar_size)?;
+        let draft = folder.draft()?;
         if unpack {
             checker = checker.unpacking(draft.reader()?);
         }
@@ -199,7 +200,8 @@ impl Download {
                     Partial::begin(&fetcher.folder, info.clone(), self.unpack)?
                 }
             };
-            let (mixed, round) = (partial.mixed, progress.round);
+            let mixed = partial.mixed;
+            let round = progress.round;
             let downloaded = self.download_from(source, &info.url, via, partial, round).await;
             let stored = match downloaded {
                 Ok(partial) => self.verify_and_store(fetcher, partial, round).await,
@@ -295,7 +297,8 @@ impl Download {
 
     /// Verifies the complete download and stores it.
     async fn verify_and_store(&self, fetcher: &Fetcher, partial: Partial, round: usize) -> Result<(), Interrupted> {
-        let (folder, info) = (Arc::clone(&fetcher.folder), Arc::clone(&self.info));
+        let folder = Arc::clone(&fetcher.folder);
+        let info = Arc::clone(&self.info);
         let stored = tokio::task::spawn_blocking(move || {
             let hashes = partial.checker.finish().map_err(Interrupted::from_error)?;
             if let Some(problem) = hashes.mismatch(&partial.info) {
@@ -390,7 +393,8 @@ impl Reader {
                         return;
                     }
                     while at < ready.min(to) {
-                        let (file, length) = (Arc::clone(&file), (ready.min(to) - at).min(PIECE));
+                        let file = Arc::clone(&file);
+                        let length = (ready.min(to) - at).min(PIECE);
                         let piece = tokio::task::spawn_blocking(move || {
                             let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
                             file.read_exact_at(&mut piece, at)?;

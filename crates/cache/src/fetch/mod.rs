@@ -219,7 +219,8 @@ impl Fetcher {
         let lookup = {
             let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
             let ask = || {
-                let (this, via) = (Arc::clone(self), self.extended_via(via));
+                let this = Arc::clone(self);
+                let via = self.extended_via(via);
                 let ask = async move {
                     let found = this.ask(hash, this.sources(hash), via).await;
                     this.lookups.lock().unwrap_or_else(PoisonError::into_inner).remove(&hash);
@@ -331,7 +332,9 @@ impl Fetcher {
                     sources.insert(0, Arc::clone(&known.source));
                 }
                 let download = Arc::new(Download::new(Arc::clone(info), self.unpack));
-                let (this, running, via) = (Arc::clone(self), Arc::clone(&download), self.extended_via(via));
+                let this = Arc::clone(self);
+                let running = Arc::clone(&download);
+                let via = self.extended_via(via);
                 tokio::spawn(async move {
                     running.run(&this, sources, via).await;
                     this.downloads.lock().unwrap_or_else(PoisonError::into_inner).remove(&hash);

@@ -52,7 +52,8 @@ impl Peers {
         peers: impl IntoIterator<Item = Peer>,
         reach: impl Fn(&Peer) -> Http + Send + Sync + 'static,
     ) -> Self {
-        let (name, zone) = (name.into(), zone.into());
+        let name = name.into();
+        let zone = zone.into();
         let peers = peers.into_iter().filter(|peer| peer.name != name).map(|peer| (peer, OnceLock::new()));
         let sources = PeerSources::Tree(peers.collect(), Box::new(reach));
         Self { own: (name, zone), sources }

@@ -18,7 +18,7 @@ impl<W: Write> Listing<W> {
     }
 
     /// Takes the next event of the parser.
-    pub(crate) fn tell(&mut self, event: Event<'_>) -> io::Result<()> {
+    pub(crate) fn record(&mut self, event: Event<'_>) -> io::Result<()> {
         match event {
             Event::Directory => {
                 self.open.push(false);

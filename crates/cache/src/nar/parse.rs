@@ -53,8 +53,8 @@ const LONGEST_WORD: u64 = 16;
 /// name in each open folder.
 #[derive(Debug)]
 pub struct Parser {
-    expects: Expects,
-    part: Part,
+    expects: NextToken,
+    part: TokenPart,
     /// The received part of a length or of a text.
     text: Vec<u8>,
     /// The last name in each open folder.
@@ -65,7 +65,7 @@ pub struct Parser {
 
 /// The kind of the next text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Expects {
+enum NextToken {
     Magic,
     Open,
     TypeWord,
@@ -88,7 +88,7 @@ enum Expects {
 
 /// The part of a text that comes next, with the number of bytes that are left of it.
 #[derive(Debug, Clone, Copy)]
-enum Part {
+enum TokenPart {
     Length,
     Text { left: u64, padding: u64 },
     Contents { left: u64, padding: u64 },
@@ -98,8 +98,8 @@ enum Part {
 impl Default for Parser {
     fn default() -> Self {
         Self {
-            expects: Expects::Magic,
-            part: Part::Length,
+            expects: NextToken::Magic,
+            part: TokenPart::Length,
             text: Vec::new(),
             open: Vec::new(),
             executable: false,
@@ -111,65 +111,66 @@ impl Default for Parser {
 impl Parser {
     /// True if the NAR is complete.
     pub fn is_whole(&self) -> bool {
-        self.expects == Expects::Nothing && matches!(self.part, Part::Length)
+        self.expects == NextToken::Nothing && matches!(self.part, TokenPart::Length)
     }
 
-    /// Parses the next bytes, and calls `tell` for everything that they contain.
+    /// Parses the next bytes, and calls `on_event` for everything that they contain.
     ///
     /// # Errors
-    /// The bytes are not part of a valid NAR, or `tell` fails.
-    pub fn read(&mut self, mut bytes: &[u8], tell: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
+    /// The bytes are not part of a valid NAR, or `on_event` fails.
+    pub fn read(&mut self, mut bytes: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         while !bytes.is_empty() {
             if self.is_whole() {
                 return Err(self.invalid("something follows its end"));
             }
             let wanted = match self.part {
-                Part::Length => 8 - self.text.len() as u64,
-                Part::Text { left, .. } | Part::Contents { left, .. } | Part::Padding { left } => left,
+                TokenPart::Length => 8 - self.text.len() as u64,
+                TokenPart::Text { left, .. } | TokenPart::Contents { left, .. } | TokenPart::Padding { left } => left,
             };
             let taken = usize::try_from(wanted).unwrap_or(usize::MAX).min(bytes.len());
             let (now, rest) = bytes.split_at(taken);
-            self.take(now, tell)?;
+            self.take(now, on_event)?;
             self.offset += taken as u64;
             bytes = rest;
         }
         Ok(())
     }
 
-    fn take(&mut self, now: &[u8], tell: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
+    fn take(&mut self, now: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         let taken = now.len() as u64;
         match &mut self.part {
-            Part::Length => {
+            TokenPart::Length => {
                 self.text.extend_from_slice(now);
                 if let Ok(length) = <[u8; 8]>::try_from(self.text.as_slice()) {
                     self.text.clear();
-                    self.begin(u64::from_le_bytes(length), taken, tell)?;
+                    self.begin(u64::from_le_bytes(length), taken, on_event)?;
                 }
             }
-            Part::Text { left, padding } => {
+            TokenPart::Text { left, padding } => {
                 self.text.extend_from_slice(now);
                 *left -= taken;
                 if *left == 0 {
                     let padding = *padding;
-                    self.end_text(padding, tell)?;
+                    self.end_text(padding, on_event)?;
                 }
             }
-            Part::Contents { left, padding } => {
+            TokenPart::Contents { left, padding } => {
                 *left -= taken;
-                let (left, padding) = (*left, *padding);
-                tell(Event::Contents(now))?;
+                let left = *left;
+                let padding = *padding;
+                on_event(Event::Contents(now))?;
                 if left == 0 {
                     self.pad(padding);
                 }
             }
-            Part::Padding { left } => {
+            TokenPart::Padding { left } => {
                 *left -= taken;
                 let left = *left;
                 if now.iter().any(|byte| *byte != 0) {
                     return Err(self.invalid("what fills up to eight bytes is not zero"));
                 }
                 if left == 0 {
-                    self.part = Part::Length;
+                    self.part = TokenPart::Length;
                 }
             }
         }
@@ -177,32 +178,37 @@ impl Parser {
     }
 
     /// Handles the length of a text or of a file's contents.
-    fn begin(&mut self, length: u64, taken: u64, tell: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
+    fn begin(
+        &mut self,
+        length: u64,
+        taken: u64,
+        on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let padding = length.wrapping_neg() % 8;
-        if self.expects == Expects::Contents {
-            self.expects = Expects::Close;
+        if self.expects == NextToken::Contents {
+            self.expects = NextToken::Close;
             let offset = self.offset + taken;
-            tell(Event::Regular { executable: self.executable, size: length, offset })?;
+            on_event(Event::Regular { executable: self.executable, size: length, offset })?;
             if length > 0 {
-                self.part = Part::Contents { left: length, padding };
+                self.part = TokenPart::Contents { left: length, padding };
             }
             return Ok(());
         }
         let longest = match self.expects {
-            Expects::Name => LONGEST_NAME,
-            Expects::Target => LONGEST_TARGET,
+            NextToken::Name => LONGEST_NAME,
+            NextToken::Target => LONGEST_TARGET,
             _ => LONGEST_WORD,
         };
         if length > longest {
             return Err(self.invalid("a text is too long"));
         }
-        self.part = Part::Text { left: length, padding };
-        if length == 0 { self.end_text(0, tell) } else { Ok(()) }
+        self.part = TokenPart::Text { left: length, padding };
+        if length == 0 { self.end_text(0, on_event) } else { Ok(()) }
     }
 
-    fn end_text(&mut self, padding: u64, tell: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
+    fn end_text(&mut self, padding: u64, on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         let text = std::mem::take(&mut self.text);
-        self.expects = self.accept(&text, tell)?;
+        self.expects = self.accept(&text, on_event)?;
         self.text = text;
         self.text.clear();
         self.pad(padding);
@@ -210,66 +216,66 @@ impl Parser {
     }
 
     fn pad(&mut self, padding: u64) {
-        self.part = if padding > 0 { Part::Padding { left: padding } } else { Part::Length };
+        self.part = if padding > 0 { TokenPart::Padding { left: padding } } else { TokenPart::Length };
     }
 
     /// Handles a complete text, and returns the kind of the next one.
-    fn accept(&mut self, text: &[u8], tell: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<Expects> {
+    fn accept(&mut self, text: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<NextToken> {
         Ok(match (self.expects, text) {
-            (Expects::Magic, b"nix-archive-1") => Expects::Open,
-            (Expects::Magic, _) => return Err(self.invalid("it does not begin as one")),
-            (Expects::Open, b"(") => Expects::TypeWord,
-            (Expects::TypeWord, b"type") => Expects::Type,
-            (Expects::Type, b"regular") => {
+            (NextToken::Magic, b"nix-archive-1") => NextToken::Open,
+            (NextToken::Magic, _) => return Err(self.invalid("it does not begin as one")),
+            (NextToken::Open, b"(") => NextToken::TypeWord,
+            (NextToken::TypeWord, b"type") => NextToken::Type,
+            (NextToken::Type, b"regular") => {
                 self.executable = false;
-                Expects::RegularWord
+                NextToken::RegularWord
             }
-            (Expects::Type, b"symlink") => Expects::TargetWord,
-            (Expects::Type, b"directory") => {
+            (NextToken::Type, b"symlink") => NextToken::TargetWord,
+            (NextToken::Type, b"directory") => {
                 if self.open.len() == DEEPEST {
                     return Err(self.invalid("its folders are too deep"));
                 }
                 self.open.push(Vec::new());
-                tell(Event::Directory)?;
-                Expects::Entry
+                on_event(Event::Directory)?;
+                NextToken::Entry
             }
-            (Expects::RegularWord, b"executable") => Expects::ExecutableMark,
-            (Expects::ExecutableMark, b"") => {
+            (NextToken::RegularWord, b"executable") => NextToken::ExecutableMark,
+            (NextToken::ExecutableMark, b"") => {
                 self.executable = true;
-                Expects::ContentsWord
+                NextToken::ContentsWord
             }
-            (Expects::RegularWord | Expects::ContentsWord, b"contents") => Expects::Contents,
-            (Expects::TargetWord, b"target") => Expects::Target,
-            (Expects::Target, target) => {
+            (NextToken::RegularWord | NextToken::ContentsWord, b"contents") => NextToken::Contents,
+            (NextToken::TargetWord, b"target") => NextToken::Target,
+            (NextToken::Target, target) => {
                 if target.is_empty() || target.contains(&0) {
                     return Err(self.invalid("a link leads nowhere"));
                 }
-                tell(Event::Symlink(target))?;
-                Expects::Close
+                on_event(Event::Symlink(target))?;
+                NextToken::Close
             }
-            (Expects::Close, b")") => self.close(),
-            (Expects::Entry, b"entry") => Expects::EntryOpen,
-            (Expects::Entry, b")") => {
+            (NextToken::Close, b")") => self.close(),
+            (NextToken::Entry, b"entry") => NextToken::EntryOpen,
+            (NextToken::Entry, b")") => {
                 self.open.pop();
-                tell(Event::Leave)?;
+                on_event(Event::Leave)?;
                 self.close()
             }
-            (Expects::EntryOpen, b"(") => Expects::NameWord,
-            (Expects::NameWord, b"name") => Expects::Name,
-            (Expects::Name, name) => {
+            (NextToken::EntryOpen, b"(") => NextToken::NameWord,
+            (NextToken::NameWord, b"name") => NextToken::Name,
+            (NextToken::Name, name) => {
                 self.check_name(name)?;
-                tell(Event::Entry(name))?;
-                Expects::NodeWord
+                on_event(Event::Entry(name))?;
+                NextToken::NodeWord
             }
-            (Expects::NodeWord, b"node") => Expects::Open,
-            (Expects::EntryClose, b")") => Expects::Entry,
+            (NextToken::NodeWord, b"node") => NextToken::Open,
+            (NextToken::EntryClose, b")") => NextToken::Entry,
             _ => return Err(self.invalid("another word should stand there")),
         })
     }
 
     /// Ends a node: the root, or an entry of the open folder.
-    fn close(&self) -> Expects {
-        if self.open.is_empty() { Expects::Nothing } else { Expects::EntryClose }
+    fn close(&self) -> NextToken {
+        if self.open.is_empty() { NextToken::Nothing } else { NextToken::EntryClose }
     }
 
     fn check_name(&mut self, name: &[u8]) -> io::Result<()> {

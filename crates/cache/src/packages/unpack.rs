@@ -22,7 +22,8 @@ const READABLE: u32 = 0o444;
 /// The NAR is not valid or not that of a folder, or a file cannot be written. The folder then has a part of the files.
 pub(super) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
     let mut unpacker = Unpacker { at: to.to_owned(), depth: 0, entries: 0, file: None };
-    let (mut parser, mut piece) = (Parser::default(), vec![0; PIECE]);
+    let mut parser = Parser::default();
+    let mut piece = vec![0; PIECE];
     loop {
         match nar.read(&mut piece) {
             Ok(0) if parser.is_whole() => return Ok(()),

@@ -70,7 +70,8 @@ impl Destination {
         }
         let file = Arc::new(file);
         let pieces = stream::try_unfold(0, move |at| {
-            let (file, length) = (Arc::clone(&file), (size - at).min(PIECE));
+            let file = Arc::clone(&file);
+            let length = (size - at).min(PIECE);
             async move {
                 if length == 0 {
                     return Ok::<_, io::Error>(None);
@@ -101,11 +102,11 @@ impl Destination {
     }
 
     async fn put(&self, name: &str, with: impl FnOnce(RequestBuilder) -> RequestBuilder) -> Result<(), PushError> {
-        let (status, said) = self.send(name, Method::PUT, with).await?;
+        let (status, reply) = self.send(name, Method::PUT, with).await?;
         if status.is_success() {
             return Ok(());
         }
-        Err(PushError::Refused { path: name.to_owned(), problem: format!("{status}: {}", said.trim()) })
+        Err(PushError::Refused { path: name.to_owned(), problem: format!("{status}: {}", reply.trim()) })
     }
 
     async fn send(

@@ -69,13 +69,13 @@ pub enum PushError {
 }
 
 impl Push {
-    /// Copies these paths and everything that they need into the cache, references first. `tell` is called for each
+    /// Copies these paths and everything that they need into the cache, references first. `on_pushed` is called for each
     /// path.
     ///
     /// # Errors
-    /// Something cannot be read or is rejected. The cache keeps all paths that `tell` was called for, so another
+    /// Something cannot be read or is rejected. The cache keeps all paths that `on_pushed` was called for, so another
     /// attempt continues from there.
-    pub async fn run(&self, paths: &[StorePath], tell: &mut dyn FnMut(Pushed)) -> Result<(), PushError> {
+    pub async fn run(&self, paths: &[StorePath], on_pushed: &mut dyn FnMut(Pushed)) -> Result<(), PushError> {
         let closure = self.store.closure(paths).await?;
         if let Some(missing) = paths.iter().find(|path| !closure.contains_key(path)) {
             return Err(PushError::NotInStore(self.store.dir().join(missing)));
@@ -84,10 +84,10 @@ impl Push {
         let mut packed = stream::iter(order.into_iter().map(|info| self.send_nar(info))).buffered(AT_ONCE);
         while let Some(sent) = packed.next().await {
             match sent? {
-                (info, None) => tell(Pushed::AlreadyPresent(info.path.clone())),
+                (info, None) => on_pushed(Pushed::AlreadyPresent(info.path.clone())),
                 (info, Some(size)) => {
                     self.to.publish(&info).await?;
-                    tell(Pushed::Sent(info.path.clone(), size));
+                    on_pushed(Pushed::Sent(info.path.clone(), size));
                 }
             }
         }
@@ -99,7 +99,9 @@ impl Push {
         if self.to.has(info.path.hash()).await? {
             return Ok((info.clone(), None));
         }
-        let (path, real, level) = (info.path.clone(), self.store.real_path(info), self.level);
+        let path = info.path.clone();
+        let real = self.store.real_path(info);
+        let level = self.level;
         let packed = tokio::task::spawn_blocking(move || pack(&real, level)).await;
         let packed = packed.unwrap_or_else(|_| Err(std::io::Error::other("packing was ended")));
         let Packed { file, hashes, compression } = packed.map_err(|source| PushError::Pack { path, source })?;

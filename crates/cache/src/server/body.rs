@@ -109,7 +109,9 @@ impl FilePart {
                 }
                 // If this was an error, the other thread gets it as well.
                 _ => {
-                    let (file, at, buffers) = (Arc::clone(&self.file), self.at, self.buffers.clone());
+                    let file = Arc::clone(&self.file);
+                    let at = self.at;
+                    let buffers = self.buffers.clone();
                     self.reading = Some(tokio::task::spawn_blocking(move || {
                         file.read_exact_at(&mut piece[..wanted], at)?;
                         Ok(buffers.piece(piece, wanted))

@@ -66,10 +66,12 @@ impl Host for Authenticator {
             (None, Some(chain)) => (chain.identity().to_string(), None),
             (None, None) => (network(address).to_string(), None),
         };
-        let (service, token) = (Arc::clone(&self.service), self.token.clone());
+        let service = Arc::clone(&self.service);
+        let token = self.token.clone();
         let client = service.clients.find(&owner);
         Some(service_fn(move |request: Request<Incoming>| {
-            let (service, client) = (Arc::clone(&service), Arc::clone(&client));
+            let service = Arc::clone(&service);
+            let client = Arc::clone(&client);
             let refusal = match (&token, &shown) {
                 (Some(token), _) => admit_local(token, request.headers()).err().map(Refusal::from),
                 // The machine may have been removed after it connected.

@@ -2,20 +2,20 @@ use std::ops::Range;
 
 /// The part of a body that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum RequestedRange {
     /// The whole body.
     Whole,
     /// These bytes.
     Bytes(Range<u64>),
     /// A range outside the body.
-    Nowhere,
+    Unsatisfiable,
 }
 
 /// Parses a `Range` header for a body of `size` bytes. As HTTP requires, the whole body is sent if the range is invalid
 /// or has several parts.
-pub(super) fn part(range: Option<&str>, size: u64) -> Part {
+pub(super) fn part(range: Option<&str>, size: u64) -> RequestedRange {
     let Some((from, to)) = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-')) else {
-        return Part::Whole;
+        return RequestedRange::Whole;
     };
     let number =
         |text: &str| (!text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse::<u64>());
@@ -23,16 +23,16 @@ pub(super) fn part(range: Option<&str>, size: u64) -> Part {
         (Some(Ok(from)), None) if to.is_empty() => range_of(from..size),
         (Some(Ok(from)), Some(to)) => {
             let to = to.unwrap_or(u64::MAX);
-            if to < from { Part::Whole } else { range_of(from..to.saturating_add(1).min(size)) }
+            if to < from { RequestedRange::Whole } else { range_of(from..to.saturating_add(1).min(size)) }
         }
         (None, Some(last)) if from.is_empty() => range_of(size.saturating_sub(last.unwrap_or(u64::MAX))..size),
-        (Some(Err(_)), _) => Part::Nowhere,
-        _ => Part::Whole,
+        (Some(Err(_)), _) => RequestedRange::Unsatisfiable,
+        _ => RequestedRange::Whole,
     }
 }
 
-fn range_of(range: Range<u64>) -> Part {
-    if range.is_empty() { Part::Nowhere } else { Part::Bytes(range) }
+fn range_of(range: Range<u64>) -> RequestedRange {
+    if range.is_empty() { RequestedRange::Unsatisfiable } else { RequestedRange::Bytes(range) }
 }
 
 #[cfg(test)]
@@ -44,7 +44,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_part_lies_within_its_body(range in "bytes=([0-9]{0,21}-[0-9]{0,21}|[-,0-9a ]{0,9})", size in any::<u64>()) {
-            if let Part::Bytes(part) = part(Some(&range), size) {
+            if let RequestedRange::Bytes(part) = part(Some(&range), size) {
                 prop_assert!(part.start < part.end && part.end <= size, "{part:?}");
             }
         }
@@ -53,24 +53,24 @@ mod tests {
     #[test]
     fn ranges_are_read_as_http_has_them() {
         for (text, expected) in [
-            ("bytes=0-", Part::Bytes(0..100)),
-            ("bytes=10-19", Part::Bytes(10..20)),
-            ("bytes=90-1000", Part::Bytes(90..100)),
-            ("bytes=-10", Part::Bytes(90..100)),
-            ("bytes=-1000", Part::Bytes(0..100)),
-            ("bytes=5-99999999999999999999999", Part::Bytes(5..100)),
-            ("bytes=100-", Part::Nowhere),
-            ("bytes=-0", Part::Nowhere),
-            ("bytes=99999999999999999999999-", Part::Nowhere),
-            ("bytes=20-10", Part::Whole),
-            ("bytes=0-1,5-6", Part::Whole),
-            ("bytes=-", Part::Whole),
-            ("bytes=a-b", Part::Whole),
-            ("lines=1-2", Part::Whole),
+            ("bytes=0-", RequestedRange::Bytes(0..100)),
+            ("bytes=10-19", RequestedRange::Bytes(10..20)),
+            ("bytes=90-1000", RequestedRange::Bytes(90..100)),
+            ("bytes=-10", RequestedRange::Bytes(90..100)),
+            ("bytes=-1000", RequestedRange::Bytes(0..100)),
+            ("bytes=5-99999999999999999999999", RequestedRange::Bytes(5..100)),
+            ("bytes=100-", RequestedRange::Unsatisfiable),
+            ("bytes=-0", RequestedRange::Unsatisfiable),
+            ("bytes=99999999999999999999999-", RequestedRange::Unsatisfiable),
+            ("bytes=20-10", RequestedRange::Whole),
+            ("bytes=0-1,5-6", RequestedRange::Whole),
+            ("bytes=-", RequestedRange::Whole),
+            ("bytes=a-b", RequestedRange::Whole),
+            ("lines=1-2", RequestedRange::Whole),
         ] {
             assert_eq!(part(Some(text), 100), expected, "{text}");
         }
-        assert_eq!(part(None, 100), Part::Whole);
-        assert_eq!(part(Some("bytes=0-"), 0), Part::Nowhere);
+        assert_eq!(part(None, 100), RequestedRange::Whole);
+        assert_eq!(part(Some("bytes=0-"), 0), RequestedRange::Unsatisfiable);
     }
 }

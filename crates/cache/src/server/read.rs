@@ -12,7 +12,7 @@ use super::Body;
 use super::answer::{Answer, Refusal, answer, text};
 use super::client_limits::ClientLimits;
 use super::etag::{continues, etag, is_known, quoted};
-use super::range::{Part, part};
+use super::range::{RequestedRange, part};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};
@@ -154,7 +154,8 @@ impl Service {
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
             && found.info.file_name() == Some(name)
         {
-            let (size, permit) = (found.info.nar_size, self.blocking_permit(client).await?);
+            let size = found.info.nar_size;
+            let permit = self.blocking_permit(client).await?;
             return Ok(send(name, size, headers, |from, to| {
                 let progress = permit.progress();
                 Body::store(store.nar(found, from..to, ahead, permit), to - from, progress)
@@ -199,7 +200,9 @@ impl Service {
         }
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
         let hash = hash.ok_or_else(|| Refusal::not_found("NARs that are not called by their hash are not served"))?;
-        let (owned, stamp, size) = (name.to_owned(), nar.stamp, nar.size);
+        let owned = name.to_owned();
+        let stamp = nar.stamp;
+        let size = nar.size;
         if headers.contains_key(RANGE) || nar.size <= SMALL {
             // The hash covers the whole file, so all of it must be read before a part can be sent. Small files are read
             // first as well, because little could be sent earlier.
@@ -216,9 +219,11 @@ impl Service {
             .await?;
             return Ok(send(name, size, headers, |from, to| Body::file(file, from, to)));
         }
-        let (permit, (sender, receiver)) = (self.blocking_permit(client).await?, mpsc::channel(AHEAD));
+        let permit = self.blocking_permit(client).await?;
+        let (sender, receiver) = mpsc::channel(AHEAD);
         tokio::task::spawn_blocking(move || {
-            let (mut hasher, mut last) = (Hasher::default(), None);
+            let mut hasher = Hasher::default();
+            let mut last = None;
             let sent = pieces(&nar.file, 0..nar.size, |piece| {
                 hasher.update(&piece);
                 last.replace(piece).map_or(Ok(()), |piece| permit.send(&sender, Ok(piece)))
@@ -228,10 +233,14 @@ impl Service {
                 folder.note_verified(&owned, stamp);
             }
             match (sound, last) {
-                (Ok(()), Some(last)) => drop(permit.send(&sender, Ok(last))),
+                (Ok(()), Some(last)) => {
+                    let _ = permit.send(&sender, Ok(last));
+                }
                 (Ok(()), None) => {}
                 // If the channel is full, the client learns of the error by the early end of the body.
-                (Err(error), _) => drop(sender.try_send(Err(error))),
+                (Err(error), _) => {
+                    let _ = sender.try_send(Err(error));
+                }
             }
         });
         Ok(send(name, size, headers, |_, _| Body::Pieces(receiver, Some(size))))
@@ -249,12 +258,12 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
     }
     let range = headers.get(RANGE).and_then(|range| range.to_str().ok()).filter(|_| continues(headers, &tag));
     let (mut sent, content_range) = match part(range, size) {
-        Part::Whole => (answer(StatusCode::OK, NAR, body(0, size)), None),
-        Part::Bytes(bytes) => {
+        RequestedRange::Whole => (answer(StatusCode::OK, NAR, body(0, size)), None),
+        RequestedRange::Bytes(bytes) => {
             let text = format!("bytes {}-{}/{size}", bytes.start, bytes.end - 1);
             (answer(StatusCode::PARTIAL_CONTENT, NAR, body(bytes.start, bytes.end)), Some(text))
         }
-        Part::Nowhere => {
+        RequestedRange::Unsatisfiable => {
             let nothing = text(StatusCode::RANGE_NOT_SATISFIABLE, "there are not so many bytes\n");
             (nothing, Some(format!("bytes */{size}")))
         }
@@ -283,7 +292,8 @@ fn read_ahead(file: File, range: Range<u64>, permit: BlockingPermit) -> Body {
 
 /// Reads a part of a file piece by piece.
 fn pieces(file: &File, range: Range<u64>, mut take: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
-    let (mut file, mut left) = (file, range.end - range.start);
+    let mut file = file;
+    let mut left = range.end - range.start;
     file.seek(SeekFrom::Start(range.start))?;
     while left > 0 {
         let wanted = left.min(PIECE as u64);

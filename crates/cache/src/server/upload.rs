@@ -81,7 +81,9 @@ impl Service {
                 self.take_narinfo(folder, hash, &body).await?;
             }
             // Both are ignored: the listing is made here from the NAR, and the cache's own description stays.
-            Target::Listing(_) | Target::CacheInfo => drop(self.small(body, EXTRA).await?),
+            Target::Listing(_) | Target::CacheInfo => {
+                self.small(body, EXTRA).await?;
+            }
             Target::Extra(name) => {
                 let body = self.small(body, EXTRA).await?;
                 let name = name.to_owned();
@@ -120,7 +122,8 @@ impl Service {
         let hash = hash.ok_or_else(|| Refusal::bad("a NAR's file is called by its hash: nar/HASH.nar.zst"))?;
         let Ok(_permit) = self.uploads.acquire().await else { return Err(ended().into()) };
         let (pieces, receiver) = mpsc::channel(AHEAD);
-        let (owned, largest) = (name.to_owned(), self.limits().largest_nar);
+        let owned = name.to_owned();
+        let largest = self.limits().largest_nar;
         let receiving =
             tokio::task::spawn_blocking(move || receive(&folder, &owned, &compression, hash, largest, receiver));
         let mut came = Ok(());
@@ -164,7 +167,8 @@ impl Service {
             return Err(invalid(format!("{}.narinfo must be of a path that begins so, not of {}", hash, info.path)));
         }
         if info.store_dir != cache.info.store_dir {
-            let (is, other) = (&cache.info.store_dir, &info.store_dir);
+            let is = &cache.info.store_dir;
+            let other = &info.store_dir;
             return Err(invalid(format!("this is a cache of the store {is}, not of {other}")));
         }
         if !cache.trusted.is_empty() && !info.is_signed_by(&cache.trusted) {
@@ -226,7 +230,8 @@ impl Service {
     }
 
     async fn small(&self, body: &mut Incoming, most: usize) -> Result<Bytes, Refusal> {
-        let (mut limited, mut came) = (http_body_util::Limited::new(body, most), BytesMut::new());
+        let mut limited = http_body_util::Limited::new(body, most);
+        let mut came = BytesMut::new();
         loop {
             match tokio::time::timeout(self.limits().stall_timeout, limited.frame()).await {
                 Ok(Some(Ok(frame))) => {

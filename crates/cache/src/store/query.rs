@@ -80,7 +80,8 @@ impl Nix {
     /// Returns the metadata of a path, or `None` if the path is not valid, for example because it is still being
     /// written.
     pub(super) async fn info(self: &Arc<Self>, dir: &StoreDir, path: StorePath) -> Result<Option<NarInfo>, QueryError> {
-        let (this, dir) = (Arc::clone(self), dir.clone());
+        let this = Arc::clone(self);
+        let dir = dir.clone();
         // A separate task continues even if this client has gone, because others may wait for the same answer.
         let asking = tokio::spawn(async move { this.ask_together(&dir, path).await });
         asking.await.unwrap_or_else(|_| Err(io::Error::other("the question was ended").into()))
@@ -107,12 +108,12 @@ impl Nix {
             let mut found = self.ask(dir, &paths, false).await;
             drop(permit);
             for (path, reply) in batch {
-                let told = match &mut found {
+                let details = match &mut found {
                     Ok(found) => Ok(found.remove(&path)),
                     Err(error) => Err(error.clone()),
                 };
                 // The client may have gone.
-                drop(reply.send(told));
+                drop(reply.send(details));
             }
         }
     }
@@ -141,8 +142,8 @@ impl Nix {
         command.stdin(Stdio::null()).kill_on_drop(true);
         let output = tokio::time::timeout(PATIENCE, command.output()).await.map_err(|_| QueryError::Slow)??;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            return Err(QueryError::Failed(said.trim().chars().take(2000).collect()));
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(QueryError::Failed(stderr.trim().chars().take(2000).collect()));
         }
         read(dir, &output.stdout)
     }

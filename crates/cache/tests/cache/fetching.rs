@@ -158,14 +158,14 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
     larger.nar_size = 1 << 40;
     for unpack in [false, true] {
         let (asked, sent) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (said, then, counted) = (path.info.to_string(), larger.to_string(), Arc::clone(&sent));
+        let (message, then, counted) = (path.info.to_string(), larger.to_string(), Arc::clone(&sent));
         let liar = pretender(move |line| {
             if !line.contains(".narinfo") {
                 counted.fetch_add(1, Ordering::SeqCst);
                 return Some(vec![0; 1 << 20]);
             }
             let first = asked.fetch_add(1, Ordering::SeqCst) == 0;
-            Some(if first { said.clone() } else { then.clone() }.into_bytes())
+            Some(if first { message.clone() } else { then.clone() }.into_bytes())
         });
         let (home, upstreams) = (tempdir().unwrap(), vec![source(&liar.await)]);
         let options = FetchOptions { unpack, ..FetchOptions::default() };

@@ -43,7 +43,9 @@ async fn one_connection_of_http_2_has_all_that_clients_ask_at_once() {
         let downloads = join_all(paths.iter().map(|path| get(&path.info.url))).await;
         for (number, (path, got)) in paths.iter().zip(downloads).enumerate() {
             match number {
-                3 => drop(got.expect_err("damaged")),
+                3 => {
+                    got.expect_err("damaged");
+                }
                 _ => assert!(got.unwrap() == path.file, "{number}"),
             }
         }

@@ -65,9 +65,9 @@ impl Serving {
 
     /// Uploads a path, and returns the answer to its narinfo, or to its NAR if that is refused.
     pub(crate) async fn put_path(&self, path: &SamplePath) -> (u16, String) {
-        let (status, said) = self.put(&path.info.url, path.file.clone()).await;
+        let (status, message) = self.put(&path.info.url, path.file.clone()).await;
         if status != 200 {
-            return (status, said);
+            return (status, message);
         }
         self.put(&path.narinfo_name(), path.info.to_string()).await
     }

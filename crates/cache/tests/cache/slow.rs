@@ -39,9 +39,9 @@ async fn a_client_of_http_2_that_is_gone_without_a_word_loses_its_connection() {
     assert_eq!(silent.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     // It sends the beginning of HTTP/2 with empty settings, and never answers anything after that.
     silent.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    let mut told = Vec::new();
-    drop(timeout(Duration::from_secs(20), silent.read_to_end(&mut told)).await.unwrap());
-    assert!(!told.is_empty(), "it was greeted");
+    let mut reported = Vec::new();
+    drop(timeout(Duration::from_secs(20), silent.read_to_end(&mut reported)).await.unwrap());
+    assert!(!reported.is_empty(), "it was greeted");
 }
 
 #[tokio::test]

@@ -13,9 +13,9 @@ async fn a_path_is_there_when_all_of_it_is() {
     let serving = Serving::folder(home.path(), &StoreDir::default()).await;
     let below = SamplePath::new(1, &noise(1, 300_000), &[]);
     let above = SamplePath::new(2, b"above", &[&below]);
-    let (status, said) = serving.put_path(&above).await;
+    let (status, message) = serving.put_path(&above).await;
     assert_eq!(status, 422);
-    assert!(said.contains("refers to") && said.contains("send that first"), "{said}");
+    assert!(message.contains("refers to") && message.contains("send that first"), "{message}");
     assert_eq!(serving.status(&above.narinfo_name()).await, 404);
     assert_eq!(serving.status(&above.info.url).await, 404, "what waits for its narinfo is not seen");
     assert_eq!(serving.put_path(&below).await.0, 200);
@@ -47,8 +47,8 @@ async fn a_published_path_is_not_replaced() {
     assert_eq!(serving.put_path(&path).await.0, 200);
     let published = serving.narinfo(path.hash()).await.unwrap();
     assert!(published.is_signed_by(&trusted));
-    let (status, said) = serving.put_path(&other).await;
-    assert!(status == 409 && said.contains("is not replaced"), "{status} {said}");
+    let (status, message) = serving.put_path(&other).await;
+    assert!(status == 409 && message.contains("is not replaced"), "{status} {message}");
     assert_eq!(serving.narinfo(path.hash()).await.unwrap(), published);
     assert_eq!(serving.body(&published.url).await.unwrap(), path.file);
     assert_eq!(serving.put_path(&path).await.0, 200, "the same may come again");
@@ -68,17 +68,17 @@ async fn what_is_not_true_is_not_taken() {
     let path = SamplePath::new(1, &noise(1, 10_000), &[]);
     let mut other_file = path.file.clone();
     other_file[100] ^= 1;
-    let (status, said) = serving.put(&path.info.url, other_file).await;
-    assert_eq!(status, 422, "{said}");
-    let (status, said) = serving.put(&path.info.url, path.file[..5000].to_vec()).await;
-    assert_eq!(status, 422, "{said}");
-    let (status, said) = serving.put("nar/x.nar.zst", path.file.clone()).await;
-    assert!(status == 400 && said.contains("called by its hash"), "{status} {said}");
+    let (status, message) = serving.put(&path.info.url, other_file).await;
+    assert_eq!(status, 422, "{message}");
+    let (status, message) = serving.put(&path.info.url, path.file[..5000].to_vec()).await;
+    assert_eq!(status, 422, "{message}");
+    let (status, message) = serving.put("nar/x.nar.zst", path.file.clone()).await;
+    assert!(status == 400 && message.contains("called by its hash"), "{status} {message}");
     let bzip2 = format!("nar/{}.nar.bz2", Hash::of(&path.file).base32());
-    let (status, said) = serving.put(&bzip2, path.file.clone()).await;
-    assert!(status == 415 && said.contains("compression=zstd"), "{status} {said}");
-    let (status, said) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
-    assert!(status == 422 && said.contains("has not been uploaded"), "{status} {said}");
+    let (status, message) = serving.put(&bzip2, path.file.clone()).await;
+    assert!(status == 415 && message.contains("compression=zstd"), "{status} {message}");
+    let (status, message) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
+    assert!(status == 422 && message.contains("has not been uploaded"), "{status} {message}");
     assert_eq!(serving.put(&path.info.url, path.file.clone()).await.0, 200);
     let wrong = |change: &dyn Fn(&mut icefield_cache::NarInfo)| {
         let mut info = path.info.clone();
@@ -94,8 +94,8 @@ async fn what_is_not_true_is_not_taken() {
         (wrong(&|info| info.path = SamplePath::new(2, b"", &[]).info.path), "must be of a path that begins so"),
         ("nonsense".to_owned(), "line 1"),
     ] {
-        let (status, said) = serving.put(&path.narinfo_name(), text).await;
-        assert!(status == 422 && said.contains(problem), "{status} {said}");
+        let (status, message) = serving.put(&path.narinfo_name(), text).await;
+        assert!(status == 422 && message.contains(problem), "{status} {message}");
         assert_eq!(serving.status(&path.narinfo_name()).await, 404);
     }
     assert_eq!(serving.put(&path.narinfo_name(), path.info.to_string()).await.0, 200);
@@ -118,8 +118,8 @@ async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
         assert_eq!(answer.status(), 401);
         assert!(answer.headers().contains_key("www-authenticate"));
     }
-    let (status, said) = serving.put_path(&path).await;
-    assert!(status == 403 && said.contains("signed by one of test-1"), "{status} {said}");
+    let (status, message) = serving.put_path(&path).await;
+    assert!(status == 403 && message.contains("signed by one of test-1"), "{status} {message}");
     assert_eq!(serving.put_path(&path.signed(&secret)).await.0, 200);
     // Without any tokens, a cache accepts no uploads.
     let mut closed = cache(Some(folder(home.path(), &StoreDir::default())));
@@ -138,8 +138,8 @@ async fn what_is_too_large_or_too_slow_is_not_taken() {
     assert_eq!(serving.put_path(&large).await.0, 413);
     // A small file that decompresses to a large NAR.
     let bomb = SamplePath::new(2, &vec![0; 60_000], &[]);
-    let (status, said) = serving.put_path(&bomb).await;
-    assert!(status == 413 && said.contains("larger than 50000"), "{status} {said}");
+    let (status, message) = serving.put_path(&bomb).await;
+    assert!(status == 413 && message.contains("larger than 50000"), "{status} {message}");
     let small = SamplePath::new(3, &noise(1, 10_000), &[]);
     let mut stream = begin(&serving, &small).await;
     stream.write_all(&small.file[..5_000]).await.unwrap();
@@ -163,8 +163,8 @@ async fn what_is_small_may_come_slowly_too() {
         tokio::time::sleep(Duration::from_millis(400)).await;
         Some((Ok::<_, std::io::Error>(pieces.next()?), pieces))
     });
-    let (status, said) = serving.put(&path.narinfo_name(), reqwest::Body::wrap_stream(slowly)).await;
-    assert_eq!(status, 200, "{said}");
+    let (status, message) = serving.put(&path.narinfo_name(), reqwest::Body::wrap_stream(slowly)).await;
+    assert_eq!(status, 200, "{message}");
 }
 
 #[tokio::test]
@@ -176,8 +176,8 @@ async fn two_may_upload_the_same_at_once() {
     // Another client's narinfo arrived just before this one, and moved the listing to its place.
     let listing = path.info.url.replace("nar/", ".incoming/") + ".ls";
     std::fs::rename(home.path().join(listing), home.path().join(format!("{}.ls", path.hash()))).unwrap();
-    let (status, said) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
-    assert_eq!(status, 200, "{said}");
+    let (status, message) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
+    assert_eq!(status, 200, "{message}");
     assert_eq!(serving.body(&path.info.url).await.unwrap(), path.file);
     assert_eq!(serving.status(&format!("{}.ls", path.hash())).await, 200);
 }
@@ -204,8 +204,8 @@ async fn an_upload_that_is_cut_off_leaves_nothing() {
         let mut stream = begin(&serving, &path).await;
         stream.write_all(&path.file[..cut]).await.unwrap();
         drop(stream);
-        let (status, said) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
-        assert!(status == 422 && said.contains("has not been uploaded"), "{cut}: {status} {said}");
+        let (status, message) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
+        assert!(status == 422 && message.contains("has not been uploaded"), "{cut}: {status} {message}");
     }
     let start = std::time::Instant::now();
     while incoming() > 0 {

@@ -42,10 +42,10 @@ async fn nix_copies_from_a_store_that_is_served_with_nix() {
     let mut served = Cache { store: Some(nix.store()), keys: vec![secret], ..cache(None) };
     served.info.store_dir = nix.dir();
     let serving = Serving::start(served).await;
-    let (done, said) = copy_back(&nix, &serving.url, "", "untrusting").await;
-    assert!(!done && said.contains("signature"), "{said}");
-    let (done, said) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
-    assert!(done, "{said}");
+    let (done, message) = copy_back(&nix, &serving.url, "", "untrusting").await;
+    assert!(!done && message.contains("signature"), "{message}");
+    let (done, message) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
+    assert!(done, "{message}");
     check_top(&nix, "one");
 
     let info = serving.narinfo(nix.top.hash()).await.unwrap();
@@ -89,15 +89,15 @@ async fn nix_copies_to_a_folder_and_back_with_nix() {
         let served = Cache { keys: vec![secret], ..cache(Some(Arc::clone(&kept))) };
         let serving = Serving::start(served).await;
         let to = format!("{}?compression={compression}", serving.url);
-        let (done, said) = nix.copy(&["--to", &to]).await;
-        assert!(!done && said.contains("401"), "{said}");
+        let (done, message) = nix.copy(&["--to", &to]).await;
+        assert!(!done && message.contains("401"), "{message}");
         assert!(serving.narinfo(nix.top.hash()).await.is_none());
         let netrc = netrc.to_str().unwrap();
-        let (done, said) = nix.copy(&["--to", &to, "--option", "netrc-file", netrc]).await;
-        assert!(done, "{compression}: {said}");
+        let (done, message) = nix.copy(&["--to", &to, "--option", "netrc-file", netrc]).await;
+        assert!(done, "{compression}: {message}");
         assert_eq!(kept.verify(&trusted, false).unwrap().bad.len(), 0);
-        let (done, said) = copy_back(&nix, &serving.url, &trusted[0].to_string(), compression).await;
-        assert!(done, "{compression}: {said}");
+        let (done, message) = copy_back(&nix, &serving.url, &trusted[0].to_string(), compression).await;
+        assert!(done, "{compression}: {message}");
         check_top(&nix, compression);
     }
 }
@@ -119,15 +119,15 @@ async fn a_push_brings_all_and_nix_takes_it_with_nix() {
     push.run(std::slice::from_ref(&nix.top), &mut |pushed| sent.push(pushed)).await.unwrap();
     assert!(sent.iter().all(|one| matches!(one, icefield_cache::Pushed::AlreadyPresent(_))));
     assert_eq!(folder(&home, &nix.dir()).verify(&trusted, false).unwrap().bad.len(), 0);
-    let (done, said) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
-    assert!(done, "{said}");
+    let (done, message) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
+    assert!(done, "{message}");
     check_top(&nix, "one");
     // A folder that Nix reads directly.
     let files = nix.path("files");
     let push = Push { to: Destination::Folder(folder(&files, &nix.dir())), ..push };
     push.run(std::slice::from_ref(&nix.top), &mut |_| {}).await.unwrap();
-    let (done, said) = copy_back(&nix, &format!("file://{}", files.display()), &trusted[0].to_string(), "two").await;
-    assert!(done, "{said}");
+    let (done, message) = copy_back(&nix, &format!("file://{}", files.display()), &trusted[0].to_string(), "two").await;
+    assert!(done, "{message}");
 }
 
 #[tokio::test]
@@ -159,9 +159,9 @@ async fn nix_uploads_and_fetches_over_tls_with_nix() {
                 copy.env("NIX_SSL_CERT_FILE", authorities);
             }
             let output = copy.output().await.unwrap();
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert_eq!(output.status.success(), trusts, "{said}");
-            assert!(trusts || said.to_lowercase().contains("ssl"), "{said}");
+            let message = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.success(), trusts, "{message}");
+            assert!(trusts || message.to_lowercase().contains("ssl"), "{message}");
         }
     }
     check_top(&nix, "one");

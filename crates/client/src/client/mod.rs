@@ -57,7 +57,7 @@ pub struct Client {
     /// Called with the time when the token expires, if that is soon.
     token_ends: Option<fn(Timestamp)>,
     /// True once `token_ends` was called.
-    told_end: Arc<AtomicBool>,
+    expiry_reported: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -92,7 +92,7 @@ impl Client {
             stale: false,
             retry_for: Self::ANSWER,
             token_ends: None,
-            told_end: Arc::default(),
+            expiry_reported: Arc::default(),
         }
     }
 
@@ -129,9 +129,9 @@ impl Client {
         Self { retry_for: time, ..self }
     }
 
-    /// Calls `tell` once if the token expires soon, with the time of that.
-    pub fn on_token_expiry(self, tell: fn(Timestamp)) -> Self {
-        Self { token_ends: Some(tell), ..self }
+    /// Calls `on_expiry` once if the token expires soon, with the time of that.
+    pub fn on_token_expiry(self, on_expiry: fn(Timestamp)) -> Self {
+        Self { token_ends: Some(on_expiry), ..self }
     }
 
     /// Returns the URLs of the servers.

@@ -103,7 +103,7 @@ impl Client {
             match request.send(&self.http.client(), server, self.token.as_deref()).await {
                 Ok(response) if response.status().is_success() => {
                     let outdated = self.is_outdated(&response);
-                    self.tell_token_end(&response);
+                    self.report_token_expiry(&response);
                     let next = leader(&response, &servers).unwrap_or(at);
                     match read(response).await {
                         Ok(answer) => {
@@ -120,7 +120,8 @@ impl Client {
                     }
                 }
                 Ok(response) => {
-                    let (status, asked) = (response.status(), retry_after(&response));
+                    let status = response.status();
+                    let asked = retry_after(&response);
                     let error = refusal(response, server).await;
                     match status {
                         StatusCode::SERVICE_UNAVAILABLE => {

@@ -141,7 +141,8 @@ impl Drop for Session {
 /// Reads a short answer. The agent may be anyone who has taken over the node, so a longer one is cut off.
 async fn read_short(body: Incoming) -> Result<Vec<u8>, SessionError> {
     const LONGEST: usize = 16 << 10;
-    let (mut chunks, mut whole) = (body.into_data_stream(), Vec::new());
+    let mut chunks = body.into_data_stream();
+    let mut whole = Vec::new();
     while let Some(chunk) = chunks.next().await
         && whole.len() < LONGEST
     {

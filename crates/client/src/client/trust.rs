@@ -88,14 +88,14 @@ impl Client {
     }
 
     /// Reports once that this client's token expires soon, if an answer says so.
-    pub(super) fn tell_token_end(&self, response: &reqwest::Response) {
-        let Some(tell) = self.token_ends else { return };
+    pub(super) fn report_token_expiry(&self, response: &reqwest::Response) {
+        let Some(on_expiry) = self.token_ends else { return };
         let ends = response.headers().get(UserTokenStatus::ENDS_HEADER);
         let ends = ends.and_then(|value| value.to_str().ok()?.parse().ok()).map(Timestamp::from_millis);
         if let Some(ends) = ends
-            && !self.told_end.swap(true, Ordering::Relaxed)
+            && !self.expiry_reported.swap(true, Ordering::Relaxed)
         {
-            tell(ends);
+            on_expiry(ends);
         }
     }
 
@@ -103,11 +103,11 @@ impl Client {
     /// other revoked certificates.
     pub(super) fn is_outdated(&self, response: &reqwest::Response) -> bool {
         let Some(keyring) = &self.follows else { return false };
-        let told = |header| response.headers().get(header).and_then(|value| value.to_str().ok()?.parse().ok());
+        let value_of = |header| response.headers().get(header).and_then(|value| value.to_str().ok()?.parse().ok());
         let content = keyring.content();
-        told(TrustRevisions::HEADER).is_some_and(|told: Revision| told != content.bundle.revision())
-            || told(TrustRevisions::REVOKED_HEADER)
-                .is_some_and(|told: Revision| told != content.policy.revoked.revision())
+        value_of(TrustRevisions::HEADER).is_some_and(|value_of: Revision| value_of != content.bundle.revision())
+            || value_of(TrustRevisions::REVOKED_HEADER)
+                .is_some_and(|value_of: Revision| value_of != content.policy.revoked.revision())
     }
 
     /// Fetches the cluster's current trust settings from `server`, and stores them in the keyring.

@@ -5,7 +5,7 @@ use super::KeyringContent;
 
 /// A machine's next task for its certificate and its bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum KeyringTask {
     /// Nothing is due.
     Nothing,
     /// Report which bundle the machine has, and get the current one.
@@ -31,17 +31,17 @@ pub(super) fn due(
     mark: Option<&TrustRevisions>,
     now: Timestamp,
     jitter: f64,
-) -> Due {
-    let Some(credential) = &content.credential else { return Due::Nothing };
+) -> KeyringTask {
+    let Some(credential) = &content.credential else { return KeyringTask::Nothing };
     let superseded = mark.is_some_and(|mark| credential.chain().authority() != mark.signer);
     if superseded || credential.renew_at(jitter) <= now {
-        return Due::Renew;
+        return KeyringTask::Renew;
     }
     let bundle = content.bundle.revision();
     // Before the cluster has announced anything, there is no server to report to.
     let news = mark
         .is_some_and(|mark| mark.bundle != bundle || reported != Some(LastExchange { bundle, revoked: mark.revoked }));
-    if news { Due::Tell } else { Due::Nothing }
+    if news { KeyringTask::Tell } else { KeyringTask::Nothing }
 }
 
 #[cfg(test)]
@@ -72,19 +72,19 @@ mod tests {
         let reported = Some(LastExchange { bundle: content.bundle.revision(), revoked: None });
         let mark = TrustRevisions { bundle: content.bundle.revision(), signer: old.fingerprint(), revoked: None };
         let due = |reported, mark: &TrustRevisions, now| due(&content, reported, Some(mark), now, 0.5);
-        assert_eq!(due(reported, &mark, NOW), Due::Nothing);
-        assert_eq!(due(reported, &mark, NOW + DAY * 14), Due::Nothing);
-        assert_eq!(due(reported, &mark, NOW + DAY * 16), Due::Renew);
-        assert_eq!(due(None, &mark, NOW), Due::Tell, "nobody knows yet what it has");
-        assert_eq!(super::due(&content, None, None, NOW, 0.5), Due::Nothing, "nor does it know of anybody");
+        assert_eq!(due(reported, &mark, NOW), KeyringTask::Nothing);
+        assert_eq!(due(reported, &mark, NOW + DAY * 14), KeyringTask::Nothing);
+        assert_eq!(due(reported, &mark, NOW + DAY * 16), KeyringTask::Renew);
+        assert_eq!(due(None, &mark, NOW), KeyringTask::Tell, "nobody knows yet what it has");
+        assert_eq!(super::due(&content, None, None, NOW, 0.5), KeyringTask::Nothing, "nor does it know of anybody");
         let both = content.bundle.with(&Bundle::from(&new)).revision();
         let spreading = TrustRevisions { bundle: both, ..mark };
-        assert_eq!(due(reported, &spreading, NOW), Due::Tell);
+        assert_eq!(due(reported, &spreading, NOW), KeyringTask::Tell);
         let renewing = TrustRevisions { bundle: both, signer: new.fingerprint(), revoked: None };
-        assert_eq!(due(reported, &renewing, NOW), Due::Renew);
+        assert_eq!(due(reported, &renewing, NOW), KeyringTask::Renew);
         let removed = TrustRevisions { revoked: Some(both), ..mark };
-        assert_eq!(due(reported, &removed, NOW), Due::Tell, "it fetches the list once");
+        assert_eq!(due(reported, &removed, NOW), KeyringTask::Tell, "it fetches the list once");
         let reported = reported.map(|reported| LastExchange { revoked: Some(both), ..reported });
-        assert_eq!(due(reported, &removed, NOW), Due::Nothing);
+        assert_eq!(due(reported, &removed, NOW), KeyringTask::Nothing);
     }
 }

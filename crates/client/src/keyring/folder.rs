@@ -100,7 +100,8 @@ impl IdentityFolder {
     /// # Errors
     /// A file cannot be read, or is damaged.
     pub fn load(&self) -> Result<Option<KeyringContent>, IdentityError> {
-        let (identity, bundle) = (self.identity(), self.bundle());
+        let identity = self.identity();
+        let bundle = self.bundle();
         let Some(text) = read(&identity)? else { return Ok(None) };
         let damaged = |path: &Path| {
             let path = path.to_owned();

@@ -59,7 +59,8 @@ pub async fn join(
     // A damaged identity must not keep the machine from joining.
     let former = folder.load().ok().flatten().and_then(|content| content.credential);
     if let Some(found) = former.as_ref().map(Credential::identity).filter(|found| **found != identity) {
-        let (path, found) = (folder.path.clone(), found.clone());
+        let path = folder.path.clone();
+        let found = found.clone();
         return Err(JoinError::Foreign { path, found, identity });
     }
     let path = folder.joining();

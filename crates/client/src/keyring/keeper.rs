@@ -6,7 +6,7 @@ use icefield_pki::{Chain, Credential, Identity, KeyPair, PeerPolicy, PkiError, S
 use icefield_spec::{Revision, Timestamp};
 use tokio::sync::watch;
 
-use super::due::{Due, LastExchange, due};
+use super::due::{KeyringTask, LastExchange, due};
 use super::{IdentityFolder, Keyring, KeyringContent};
 use crate::Client;
 
@@ -41,14 +41,14 @@ impl Keeper {
         loop {
             let mark = *self.mark.borrow_and_update();
             match due(&self.keyring.content(), reported, mark.as_ref(), now(), jitter) {
-                Due::Nothing => {
+                KeyringTask::Nothing => {
                     tokio::select! {
                         changed = self.mark.changed() => if changed.is_err() { return },
                         () = tokio::time::sleep(Self::LOOK) => {}
                     }
                     continue;
                 }
-                todo => match self.ask(todo == Due::Renew).await {
+                todo => match self.ask(todo == KeyringTask::Renew).await {
                     Ok(bundle) => {
                         let revoked = mark.and_then(|mark| mark.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
@@ -69,8 +69,8 @@ impl Keeper {
     /// was reported; `None` after a renewal, because a new report must then show that the new certificate works.
     async fn ask(&self, renew: bool) -> Result<Option<Revision>, Failure> {
         let content = self.keyring.content();
-        let next = if renew { Next::of(&content)? } else { None };
-        let request = next.as_ref().map(Next::request).transpose()?;
+        let next = if renew { NextKey::of(&content)? } else { None };
+        let request = next.as_ref().map(NextKey::request).transpose()?;
         let reported = content.bundle.revision();
         let answer = self.client.renew(&RenewRequest { bundle: reported, request }).await?;
         let credential = match (answer.chain, next) {
@@ -100,7 +100,7 @@ impl Keeper {
 }
 
 /// The key of a machine's next certificate.
-enum Next {
+enum NextKey {
     /// A node gets a new key each time, so that a copy of its old identity soon becomes worthless.
     New(Box<KeyPair>),
     /// A server keeps its key as long as it is a member. Another server that was off for a while knows only the old
@@ -108,7 +108,7 @@ enum Next {
     Same(Box<Credential>),
 }
 
-impl Next {
+impl NextKey {
     fn of(content: &KeyringContent) -> Result<Option<Self>, PkiError> {
         let Some(credential) = &content.credential else { return Ok(None) };
         Ok(Some(match credential.identity() {

@@ -29,7 +29,8 @@ impl Keyring {
     pub async fn survey(&self, named: &[String]) -> Result<Vec<String>, reqwest::Error> {
         let content = self.content();
         let result = SurveyResult::of_all(self, &content.servers, named).await?;
-        let (servers, revoked) = (result.remembered(&content.servers), result.refused(&content.policy.revoked));
+        let servers = result.remembered(&content.servers);
+        let revoked = result.refused(&content.policy.revoked);
         if servers != content.servers || revoked != content.policy.revoked {
             self.update(|content| (content.servers, content.policy.revoked) = (servers, revoked));
         }
@@ -67,7 +68,8 @@ impl AskServers for Keyring {
             Ok(serde_json::from_slice(&body).map(list))
         };
         let mut asked: FuturesUnordered<_> = servers.iter().map(ask).collect();
-        let (mut answers, mut strangers) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut strangers = Vec::new();
         while let Some(answer) = asked.next().await {
             match answer {
                 Ok(Ok(answer)) => answers.push(answer),

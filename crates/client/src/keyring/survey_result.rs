@@ -165,11 +165,13 @@ fn elected(lists: &[&[KnownServer]], most: usize) -> Vec<KnownServer> {
     elected
 }
 
-/// Returns the `known` servers, followed by the addresses that others have `told` of. A known address is never replaced,
+/// Returns the `known` servers, followed by the addresses that others have `reported` of. A known address is never replaced,
 /// and those told of never displace it: a false server could name many servers, and false addresses of the true ones.
-fn joined(known: &[KnownServer], told: &[KnownServer]) -> Vec<KnownServer> {
-    let is_known = |told: &&KnownServer| known.iter().any(|known| (&known.name, &known.url) == (&told.name, &told.url));
-    let new = told.iter().filter(|told| !is_known(told));
+fn joined(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
+    let is_known = |reported: &&KnownServer| {
+        known.iter().any(|known| (&known.name, &known.url) == (&reported.name, &reported.url))
+    };
+    let new = reported.iter().filter(|reported| !is_known(reported));
     let mut joined: Vec<KnownServer> = known.iter().chain(new).take(KnownServer::MOST).cloned().collect();
     joined.sort();
     joined

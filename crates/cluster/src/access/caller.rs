@@ -36,13 +36,13 @@ pub struct Peer {
     /// Its IP address.
     pub from: String,
     /// Its credentials.
-    pub presented: Presented,
+    pub presented: Credentials,
 }
 
 /// The credentials that the other end of a connection has shown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Presented {
+pub enum Credentials {
     /// The cluster's token, without TLS. No request gets this far without that token.
     Plain,
     /// No certificate.
@@ -61,7 +61,7 @@ pub enum Presented {
     },
 }
 
-impl From<&Chain> for Presented {
+impl From<&Chain> for Credentials {
     fn from(chain: &Chain) -> Self {
         Self::Certificate {
             identity: chain.identity().clone(),
@@ -75,10 +75,10 @@ impl From<&Chain> for Presented {
 impl Caller {
     /// Identifies the caller by the connection's credentials and by the token in its request, if there is one. `now` is
     /// in milliseconds since 1970.
-    pub fn of(trust: &Trust, presented: &Presented, token: Option<&str>, now: Timestamp) -> Self {
+    pub fn of(trust: &Trust, presented: &Credentials, token: Option<&str>, now: Timestamp) -> Self {
         match (presented, token) {
-            (Presented::Plain, _) if trust.is_empty() => Self::Local,
-            (Presented::Certificate { identity, starts, key, .. }, _) => match identity {
+            (Credentials::Plain, _) if trust.is_empty() => Self::Local,
+            (Credentials::Certificate { identity, starts, key, .. }, _) => match identity {
                 _ if !trust.admits(identity, *starts, *key) => Self::Nobody(
                     "this certificate is good no more: the machine was removed, or another one joined under its name, or it is for \
                      another key than the machine's; join again with a new token",

@@ -8,7 +8,7 @@ use icefield_spec::{Affinity, Port, Problems, Quota, Service, ServiceName, Spec,
 use proptest::prelude::*;
 
 use super::check_overreach;
-use crate::reconcile::{Joining, solve};
+use crate::reconcile::{UnjoinedNodes, solve};
 use crate::state::sample::{Sample, name, service, spec, time};
 use crate::state::{Author, Proposal, RolloutStep};
 use crate::{Applied, Command};
@@ -70,7 +70,7 @@ fn declared(services: BTreeMap<&'static str, Service>) -> Spec {
 /// Carries out everything that follows from the spec in force, and returns the replicas that have no place then.
 fn settle(sample: &mut Sample) -> Vec<Unplaced> {
     for _ in 0..100 {
-        let solution = solve(&sample.state, Joining::Absent);
+        let solution = solve(&sample.state, UnjoinedNodes::Absent);
         if !solution.changes.is_empty() {
             sample.done(Command::Place { at: time(1), seen: sample.state.version, changes: solution.changes });
             continue;
@@ -190,8 +190,8 @@ proptest! {
             let declared = &after.services[&replica.service];
             for reason in reasons.iter().filter(|_| is_foreign(declared)) {
                 let Some((other, _)) = reason.rule.split_once(" keeps from it by ") else { continue };
-                let said = |service: &Service| service.rules.keep_from.iter().any(|own| own.service == replica.service);
-                prop_assert!(before.services.get(other).is_some_and(said), "{replica} is kept away by {other}");
+                let keeps_away = |service: &Service| service.rules.keep_from.iter().any(|own| own.service == replica.service);
+                prop_assert!(before.services.get(other).is_some_and(keeps_away), "{replica} is kept away by {other}");
             }
         }
     }

@@ -11,7 +11,7 @@ mod secret_reads;
 mod throttle;
 
 pub use allows::{Denied, allows};
-pub use caller::{Caller, Peer, Presented};
+pub use caller::{Caller, Credentials, Peer};
 pub use namespaces::changes_outside;
 pub use overreach::check_overreach;
 pub use secret_reads::{NewSecretRead, SecretReads};

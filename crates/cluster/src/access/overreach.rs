@@ -78,7 +78,8 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
         own.map(|service| u64::from(service.replicas)).sum()
     };
     let quota = after.namespaces.get(namespace).and_then(|quota| quota.replicas);
-    let (wanted, most) = (count(after), quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA));
+    let wanted = count(after);
+    let most = quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA);
     let are_too_many = wanted > most && wanted > before.map_or(0, count);
     are_too_many
         .then(|| format!("namespace {namespace} would have {wanted} replicas, and at most {most} may be declared"))
@@ -194,8 +195,8 @@ mod tests {
         let shop = BTreeSet::from([name("shop")]);
         let found = |before, after| overreach(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
         assert_eq!(found(2, 150), [""; 0]);
-        let told = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
-        assert_eq!(found(2, 1_000_000), [told]);
+        let reported = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
+        assert_eq!(found(2, 1_000_000), [reported]);
         assert_eq!(found(2_000, 1_000), [""; 0], "fewer than before are let through");
     }
 }

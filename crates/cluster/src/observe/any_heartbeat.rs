@@ -90,9 +90,9 @@ fn anything() -> impl Strategy<Value = Value> {
 
 #[test]
 fn the_whole_heartbeat_is_taken() {
-    let mut said: Heartbeat = serde_json::from_value(serde_json::to_value(whole()).unwrap()).unwrap();
-    check_reach(&STATE, &name("n1"), &mut said, "10.0.0.1").unwrap();
-    assert_eq!(said, whole());
+    let mut sent: Heartbeat = serde_json::from_value(serde_json::to_value(whole()).unwrap()).unwrap();
+    check_reach(&STATE, &name("n1"), &mut sent, "10.0.0.1").unwrap();
+    assert_eq!(sent, whole());
 }
 
 proptest! {
@@ -101,32 +101,33 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), anything()), 1..4),
         from in prop::sample::select(vec!["10.0.0.1", "::ffff:10.0.0.9", "unknown"]),
     ) {
-        let mut said = serde_json::to_value(whole()).unwrap();
+        let mut sent = serde_json::to_value(whole()).unwrap();
         for (at, new) in changes {
             let mut all = Vec::new();
-            paths(&said, "", &mut all);
-            *said.pointer_mut(&all[at.index(all.len())]).unwrap() = new;
+            paths(&sent, "", &mut all);
+            *sent.pointer_mut(&all[at.index(all.len())]).unwrap() = new;
         }
-        let Ok(mut said) = serde_json::from_value::<Heartbeat>(said) else { return Ok(()) };
+        let Ok(mut sent) = serde_json::from_value::<Heartbeat>(sent) else { return Ok(()) };
         let node = name("n1");
-        if check_reach(&STATE, &node, &mut said, from).is_err() {
+        if check_reach(&STATE, &node, &mut sent, from).is_err() {
             return Ok(());
         }
-        let (kept, mut all) = (serde_json::to_value(&said).unwrap(), Vec::new());
+        let kept = serde_json::to_value(&sent).unwrap();
+        let mut all = Vec::new();
         paths(&kept, "", &mut all);
         for text in all.iter().filter_map(|path| kept.pointer(path)?.as_str()) {
             prop_assert!(!text.chars().any(char::is_control), "{text:?}");
         }
         let length = kept.to_string().len();
         prop_assert!(length < 250_000, "{length} bytes");
-        let hosts = [&said.api, &said.cache].map(|url| url.as_ref().map(|url| url.host().to_string()));
+        let hosts = [&sent.api, &sent.cache].map(|url| url.as_ref().map(|url| url.host().to_string()));
         for host in hosts.into_iter().flatten() {
-            prop_assert!(host == *said.address || from.ends_with(&host), "{host}");
+            prop_assert!(host == *sent.address || from.ends_with(&host), "{host}");
         }
         let mut seen = Observations::new(time(0));
         seen.heartbeat(&node, whole(), time(0));
-        let _ = registration(&STATE, &node, &said, time(1));
-        seen.heartbeat(&node, said, time(1));
+        let _ = registration(&STATE, &node, &sent, time(1));
+        seen.heartbeat(&node, sent, time(1));
         let _ = seen.take_notes(&STATE, time(2));
     }
 }

@@ -22,7 +22,8 @@ pub(super) fn events<'o>(
     for sink in sinks {
         let of = |all: &[LogSinkTrouble]| all.iter().find(|trouble| trouble.sink == *sink).cloned();
         let none = || LogSinkTrouble::none(sink.clone());
-        let (was, is) = (of(before).unwrap_or_else(none), of(after).unwrap_or_else(none));
+        let was = of(before).unwrap_or_else(none);
+        let is = of(after).unwrap_or_else(none);
         let known = |test: fn(&LogSinkTrouble) -> bool| {
             let mut others = others.clone().flat_map(|other| &other.log_sinks);
             others.any(|trouble| trouble.sink == *sink && test(trouble))

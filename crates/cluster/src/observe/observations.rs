@@ -362,14 +362,14 @@ mod tests {
     #[test]
     fn a_node_that_always_has_news_leaves_room_for_others() {
         let mut seen = Observations::new(time(0));
-        let mut told = 0;
+        let mut reported = 0;
         // Twice a second, for a day.
         for turn in 0..2 * 24 * 3_600 {
             let drift = (0..3).map(|line| format!("{turn}/{line}").into()).collect();
             seen.heartbeat(&name("bad"), Heartbeat { drift, ..heartbeat(vec![]) }, time(turn * 500));
-            told += seen.take_notes(&State::default(), time(turn * 500)).map_or(0, |_| 1);
+            reported += seen.take_notes(&State::default(), time(turn * 500)).map_or(0, |_| 1);
         }
-        assert!((400..=600).contains(&told), "{told} events in a day");
+        assert!((400..=600).contains(&reported), "{reported} events in a day");
         for drift in [vec![], vec!["a unit was changed".into()]] {
             seen.heartbeat(&name("good"), Heartbeat { drift, ..heartbeat(vec![]) }, time(9));
         }

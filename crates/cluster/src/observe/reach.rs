@@ -37,8 +37,8 @@ pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: 
         }
     }
     if !elsewhere.is_empty() {
-        let said = heartbeat.message.take().map(String::from);
-        heartbeat.message = Some(Line::from(elsewhere.into_iter().chain(said).collect::<Vec<_>>().join("; ")));
+        let own_message = heartbeat.message.take().map(String::from);
+        heartbeat.message = Some(Line::from(elsewhere.into_iter().chain(own_message).collect::<Vec<_>>().join("; ")));
     }
     Ok(())
 }
@@ -71,9 +71,9 @@ mod tests {
         let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
         let record = serde_json::from_value(serde_json::to_value(authority).unwrap()).unwrap();
         Arc::make_mut(&mut sample.state.trust).authorities.push(record);
-        let mut said = heartbeat(Vec::new());
-        (said.api, said.address) = (Some(api.parse().unwrap()), address.parse().unwrap());
-        check_reach(&sample.state, &name("n3"), &mut said, from).map(|()| said)
+        let mut own_message = heartbeat(Vec::new());
+        (own_message.api, own_message.address) = (Some(api.parse().unwrap()), address.parse().unwrap());
+        check_reach(&sample.state, &name("n3"), &mut own_message, from).map(|()| own_message)
     }
 
     #[test]

@@ -21,7 +21,8 @@ impl RecentGap {
 
     /// Returns the longest gap, reduced by its age.
     pub(super) fn longest(&self, now: Timestamp) -> Millis {
-        let (age, half_life) = ((now - self.at).get(), Self::HALF_LIFE.get());
+        let age = (now - self.at).get();
+        let half_life = Self::HALF_LIFE.get();
         let halves = u32::try_from(age / half_life).unwrap_or(u32::MAX);
         let whole = self.gap.get().checked_shr(halves).unwrap_or(0);
         // Between two halvings it falls linearly, in whole numbers, so that every machine computes the same.

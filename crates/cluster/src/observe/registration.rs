@@ -63,10 +63,10 @@ mod tests {
     #[test]
     fn a_node_registers_once_and_again_with_other_facts() {
         let mut sample = Sample::with(&[], &spec(&["n1"], &[]));
-        let mut said = heartbeat(Vec::new());
-        sample.done(registration(&sample.state, &name("n1"), &said, time(5)).unwrap());
-        assert_eq!(registration(&sample.state, &name("n1"), &said, time(6)), None);
-        said.drivers.push("podman".parse().unwrap());
-        assert!(registration(&sample.state, &name("n1"), &said, time(7)).is_some());
+        let mut message = heartbeat(Vec::new());
+        sample.done(registration(&sample.state, &name("n1"), &message, time(5)).unwrap());
+        assert_eq!(registration(&sample.state, &name("n1"), &message, time(6)), None);
+        message.drivers.push("podman".parse().unwrap());
+        assert!(registration(&sample.state, &name("n1"), &message, time(7)).is_some());
     }
 }

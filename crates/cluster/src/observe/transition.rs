@@ -67,8 +67,8 @@ mod tests {
             (Running, Healthy, 0, None, None),
         ];
         for (was, is, restarts, message, expected) in cases {
-            let told = describe(&name("n1"), &report(was, 0, None), &report(is, restarts, message));
-            assert_eq!(told.as_deref(), expected, "{was} → {is}");
+            let reported = describe(&name("n1"), &report(was, 0, None), &report(is, restarts, message));
+            assert_eq!(reported.as_deref(), expected, "{was} → {is}");
         }
     }
 

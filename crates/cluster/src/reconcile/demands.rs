@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use icefield_placement::{Assignment, Demand};
 use icefield_spec::{Amount, Bytes, Name, Revision, Service, ServiceName, Spec, Unit};
 
+use super::desired_replicas::DesiredReplicas;
 use super::objective::machines;
-use super::wanted::Wanted;
 use crate::State;
 use crate::state::ServiceRecord;
 
@@ -30,7 +30,7 @@ impl Demands {
     pub(super) fn make(
         self,
         state: &State,
-        wanted: &Wanted,
+        wanted: &DesiredReplicas,
         name: &ServiceName,
         service: &Service,
         record: &ServiceRecord,

@@ -5,14 +5,14 @@ use crate::State;
 
 /// A dependency that is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unmet {
+pub(crate) enum UnmetDependency {
     /// The dependency is not ready yet. The text names it.
     Waits(String),
     /// The dependency has failed, and needs a user's help. The text says how.
     Failed(String),
 }
 
-impl Unmet {
+impl UnmetDependency {
     /// Returns the state of what depends on it, for people.
     pub(crate) fn words(&self) -> String {
         match self {
@@ -23,7 +23,7 @@ impl Unmet {
 }
 
 /// Returns a dependency in `after` that is not ready, preferably one that has failed; `None` if all are ready.
-pub(crate) fn unmet(state: &State, after: &[Dependency]) -> Option<Unmet> {
+pub(crate) fn unmet(state: &State, after: &[Dependency]) -> Option<UnmetDependency> {
     let mut waits = None;
     for dependency in after {
         let unmet = match dependency {
@@ -31,19 +31,21 @@ pub(crate) fn unmet(state: &State, after: &[Dependency]) -> Option<Unmet> {
             Dependency::Job(name) => job(state, name),
         };
         match unmet {
-            Some(Unmet::Failed(reason)) => return Some(Unmet::Failed(reason)),
-            Some(Unmet::Waits(what)) => drop(waits.get_or_insert(what)),
+            Some(UnmetDependency::Failed(reason)) => return Some(UnmetDependency::Failed(reason)),
+            Some(UnmetDependency::Waits(what)) => {
+                waits.get_or_insert(what);
+            }
             None => {}
         }
     }
-    waits.map(Unmet::Waits)
+    waits.map(UnmetDependency::Waits)
 }
 
 /// Checks a service, which is ready when the rollout to its declared revision is done.
-fn service(state: &State, name: &ServiceName) -> Option<Unmet> {
+fn service(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(name));
     let Some((record, declared)) = state.services.get(name).zip(declared) else {
-        return Some(Unmet::Failed(format!("there is no service {name}")));
+        return Some(UnmetDependency::Failed(format!("there is no service {name}")));
     };
     let done = record.rollout.state == RolloutState::Done && record.rollout.to == declared.revision();
     let waits = match record.rollout.state {
@@ -53,17 +55,17 @@ fn service(state: &State, name: &ServiceName) -> Option<Unmet> {
         }
         _ => format!("the service {name}"),
     };
-    Some(Unmet::Waits(waits))
+    Some(UnmetDependency::Waits(waits))
 }
 
 /// Checks a job, which is ready when its declared revision has succeeded.
-fn job(state: &State, name: &ServiceName) -> Option<Unmet> {
-    let Some(record) = state.jobs.get(name) else { return Some(Unmet::Waits(format!("the job {name}"))) };
+fn job(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
+    let Some(record) = state.jobs.get(name) else { return Some(UnmetDependency::Waits(format!("the job {name}"))) };
     if record.is_done() {
         return None;
     }
     if let Some(run) = record.failure() {
-        return Some(Unmet::Failed(format!("the job {name} {}: {}", RunOutcome::Failed, run.message)));
+        return Some(UnmetDependency::Failed(format!("the job {name} {}: {}", RunOutcome::Failed, run.message)));
     }
-    Some(Unmet::Waits(format!("the job {name}")))
+    Some(UnmetDependency::Waits(format!("the job {name}")))
 }

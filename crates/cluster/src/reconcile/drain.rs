@@ -5,19 +5,19 @@ use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
 use super::holders::permitted;
-use super::kept::Kept;
-use super::possible::Possible;
+use super::incremental_planner::IncrementalPlanner;
+use super::safe_moves::SafeMoves;
 use crate::observe::Observations;
 use crate::{Command, State};
 
 /// The moves away from draining nodes, decided from one basis of the state.
 #[derive(Debug, Default)]
-pub(super) struct Leaving {
+pub(super) struct DrainMoves {
     /// The basis and the suspect nodes that the moves were decided from.
     from: Option<(StateVersion, BTreeSet<Name>)>,
     changes: Vec<Change>,
     /// The moves that were possible the last time, so that the same ones are not tried again.
-    tried: Possible,
+    tried: SafeMoves,
 }
 
 /// Returns the command that takes the next replicas off draining nodes, if any can leave now.
@@ -29,8 +29,8 @@ pub(super) struct Leaving {
 pub(super) fn due(
     state: &State,
     seen: &Observations,
-    kept: &mut Kept,
-    leaving: &mut Leaving,
+    planner: &mut IncrementalPlanner,
+    leaving: &mut DrainMoves,
     now: Timestamp,
 ) -> Option<Command> {
     let draining = state.nodes.iter().filter(|(node, record)| {
@@ -47,15 +47,15 @@ pub(super) fn due(
     let from = Some((state.basis, seen.health().suspects.clone()));
     if leaving.from != from {
         let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
-        let changes = kept.without(state, &draining).into_iter().filter(is_move).collect();
+        let changes = planner.without(state, &draining).into_iter().filter(is_move).collect();
         (leaving.from, leaving.changes) = (from, changes);
     }
-    let possible = Possible::new(state, seen, kept.wanted(), &leaving.changes, now);
+    let possible = SafeMoves::new(state, seen, planner.wanted(), &leaving.changes, now);
     if leaving.tried == possible {
         return None;
     }
     leaving.tried.clone_from(&possible);
-    let changes = permitted(state, possible.step(state, kept));
+    let changes = permitted(state, possible.step(state, planner));
     (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
 }
 

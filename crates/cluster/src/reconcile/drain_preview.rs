@@ -4,12 +4,12 @@ use icefield_api::{DrainFate, DrainWait, DrainedReplica, ReplicaMove};
 use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
+use super::desired_replicas::DesiredReplicas;
 use super::drain::bond;
 use super::fitting::fitting;
-use super::host::{Joining, host};
+use super::host::{UnjoinedNodes, host};
 use super::placing::engine;
-use super::possible::Possible;
-use super::wanted::Wanted;
+use super::safe_moves::SafeMoves;
 use crate::State;
 use crate::observe::Observations;
 
@@ -23,16 +23,19 @@ pub(crate) fn preview_drain(
     now: Timestamp,
 ) -> (Vec<DrainedReplica>, Vec<ReplicaMove>) {
     let declared = state.spec.as_deref().and_then(|spec| spec.fleet_node(node.as_str()));
-    let Some(host) = declared.and_then(|declared| host(state, &declared, Joining::Absent)) else {
+    let Some(host) = declared.and_then(|declared| host(state, &declared, UnjoinedNodes::Absent)) else {
         return (Vec::new(), Vec::new());
     };
-    let mut engine = engine(state, Joining::Absent);
+    let mut engine = engine(state, UnjoinedNodes::Absent);
     let changes = leave(&mut engine, state, host);
-    let possible = Possible::new(state, seen, &Wanted::new(state), &changes, now);
-    let (mut goals, mut others) = (BTreeMap::new(), Vec::new());
+    let possible = SafeMoves::new(state, seen, &DesiredReplicas::new(state), &changes, now);
+    let mut goals = BTreeMap::new();
+    let mut others = Vec::new();
     for Change { replica, kind, .. } in changes {
         match kind {
-            ChangeKind::Move { from, to } if from == *node => drop(goals.insert(replica, to.node)),
+            ChangeKind::Move { from, to } if from == *node => {
+                goals.insert(replica, to.node);
+            }
             ChangeKind::Move { from, to } => others.push(ReplicaMove { replica, from, to: to.node }),
             _ => {}
         }
@@ -78,7 +81,9 @@ fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
                 fit.push(change);
                 match fitting(engine, placement, &fit) {
                     Ok(changes) => fit = changes,
-                    Err(_) => drop(fit.pop()),
+                    Err(_) => {
+                        fit.pop();
+                    }
                 }
             }
             fit

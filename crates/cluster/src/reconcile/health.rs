@@ -17,7 +17,7 @@ use crate::observe::{Health, Observations};
 pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.listen(now);
     seen.measure_gaps(now);
-    let silent = Silent::new(state, seen, config, now);
+    let silent = SilentNodes::new(state, seen, config, now);
     let before = seen.health();
     let mut health = Health { last_batch: before.last_batch, flapping: silent.flapping.clone(), ..Health::default() };
     for one in &silent.nodes {
@@ -75,7 +75,7 @@ impl SilentNode<'_> {
 }
 
 /// All silent nodes.
-struct Silent<'a> {
+struct SilentNodes<'a> {
     nodes: Vec<SilentNode<'a>>,
     /// The silences of these nodes, and of nodes that were lost together with them, in rising order.
     silences: Vec<Millis>,
@@ -85,9 +85,10 @@ struct Silent<'a> {
     flapping: BTreeMap<Name, Timestamp>,
 }
 
-impl<'a> Silent<'a> {
+impl<'a> SilentNodes<'a> {
     fn new(state: &'a State, seen: &Observations, config: &Config, now: Timestamp) -> Self {
-        let (common, every) = (common(seen, config, now), every(seen, config));
+        let common = common(seen, config, now);
+        let every = every(seen, config);
         let mut silent = Self { nodes: Vec::new(), silences: Vec::new(), count: 0, flapping: BTreeMap::new() };
         let mut lost = Vec::new();
         let nodes = state.nodes.iter().filter(|(_, record)| !record.removed);
@@ -137,7 +138,7 @@ impl<'a> Silent<'a> {
 
 /// Declares the next batch of held nodes lost, if it is due. Batches have a limited size, and there is a pause between
 /// them.
-fn declare_lost(health: &mut Health, silent: &Silent<'_>, config: &Config, now: Timestamp) {
+fn declare_lost(health: &mut Health, silent: &SilentNodes<'_>, config: &Config, now: Timestamp) {
     let hold_for = config.hold_for;
     let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
     if now >= next {
@@ -168,7 +169,8 @@ fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) ->
     match (before.held.is_empty(), after.held.is_empty()) {
         (true, false) => {
             let names: Vec<&str> = after.held.keys().map(Name::as_str).collect();
-            let (silent, hold_for) = (after.suspects.len(), config.hold_for);
+            let silent = after.suspects.len();
+            let hold_for = config.hold_for;
             Some(format!(
                 "{silent} of {} went silent together, so the network has probably failed, not they: held for {hold_for}, not \
                  replaced: {}",
@@ -312,9 +314,9 @@ mod tests {
         case.pass(5_000, &NODES[3..]);
         case.pass(1_000, &NODES);
         let Some(Command::Note { notes, .. }) = case.seen.take_notes(&case.sample.state, case.now) else { panic!() };
-        let told: Vec<_> = notes.into_iter().map(|(_, _, message)| message).collect();
+        let reported: Vec<_> = notes.into_iter().map(|(_, _, message)| message).collect();
         assert_eq!(
-            told,
+            reported,
             [
                 "3 of 6 nodes went silent together, so the network has probably failed, not they: held for 30s, not replaced: \
                  n1, n2, n3",
@@ -327,8 +329,8 @@ mod tests {
     fn an_agent_that_ends_is_gone_at_once() {
         let mut case = Case::new(&NODES);
         for node in ["n1", "n2", "n3"] {
-            let said = icefield_api::Heartbeat { leaving: true, ..heartbeat(vec![]) };
-            case.seen.heartbeat(&name(node), said, case.now);
+            let output = icefield_api::Heartbeat { leaving: true, ..heartbeat(vec![]) };
+            case.seen.heartbeat(&name(node), output, case.now);
         }
         case.pass(100, &NODES[3..]);
         assert_eq!((case.lost(), case.held()), (NODES[..3].to_vec(), vec![]));
@@ -338,8 +340,8 @@ mod tests {
     fn an_agent_that_another_one_follows_has_time_for_that() {
         let mut case = Case::new(&NODES);
         let pause = |case: &mut Case, node: &str| {
-            let said = icefield_api::Heartbeat { returning: true, ..heartbeat(vec![]) };
-            case.seen.heartbeat(&name(node), said, case.now);
+            let output = icefield_api::Heartbeat { returning: true, ..heartbeat(vec![]) };
+            case.seen.heartbeat(&name(node), output, case.now);
         };
         for node in &NODES[..4] {
             pause(&mut case, node);

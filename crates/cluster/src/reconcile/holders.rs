@@ -29,7 +29,8 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
         } else {
             continue;
         };
-        let (replica, node) = (replica.clone(), node.clone());
+        let replica = replica.clone();
+        let node = node.clone();
         commands.push(Command::Release { at: now, replica, node, reason: reason.into() });
     }
     commands

@@ -6,7 +6,7 @@ use crate::state::NodeRecord;
 
 /// The treatment of nodes that are declared and have not joined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Joining {
+pub(crate) enum UnjoinedNodes {
     /// They are left out.
     Absent,
     /// They count as if they had joined without replicas, to show the placement after they have joined.
@@ -14,10 +14,10 @@ pub(crate) enum Joining {
 }
 
 /// Describes a declared node for the placement engine. Returns `None` if the node has not joined, or was removed.
-pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: Joining) -> Option<Host> {
+pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) -> Option<Host> {
     let mut host = Host::ready(node);
     let Some(record) = state.nodes.get(&node.name).filter(|record| !record.removed) else {
-        return (joining == Joining::Expected).then_some(host);
+        return (joining == UnjoinedNodes::Expected).then_some(host);
     };
     if let Some(ports) = record.capacity.ports {
         host.ports = ports;

@@ -2,10 +2,10 @@ use icefield_api::{RebalanceProposal, SCHEMA};
 use icefield_placement::{Change, Effort, Engine, Improvement};
 
 use super::demands::Demands;
+use super::desired_replicas::DesiredReplicas;
 use super::fitting::fitting;
-use super::host::Joining;
+use super::host::UnjoinedNodes;
 use super::placing::engine;
-use super::wanted::Wanted;
 use crate::State;
 
 /// The limits for the search for a better layout.
@@ -32,13 +32,14 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
         return Err(format!("a rollout of {name} is under way; try again when it is done"));
     }
     if let Some(rebalance) = &state.rebalance {
-        let (left, moves) = (rebalance.left.len(), rebalance.moves);
+        let left = rebalance.left.len();
+        let moves = rebalance.moves;
         return Err(format!(
             "a better layout is being carried out already: {left} of {moves} moves are left; let it end, or stop it \
              by `icefield rebalance --stop`"
         ));
     }
-    let mut engine = engine(state, Joining::Absent);
+    let mut engine = engine(state, UnjoinedNodes::Absent);
     if !engine.solve().changes.is_empty() {
         return Err("replicas are being placed at the moment; try again in a second".into());
     }
@@ -53,7 +54,8 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
         spent: Some(search.spent),
     };
     let Improvement { changes, before, after, .. } = engine.improve(&effort, &mut |_| {});
-    let (before, after) = (before.points(), after.points());
+    let before = before.points();
+    let after = after.points();
     Ok(RebalanceProposal { schema: SCHEMA, version: state.version, before, after, changes })
 }
 
@@ -64,7 +66,7 @@ fn pin_singletons(engine: &mut Engine, state: &State) {
     for (name, service) in spec.services.iter().filter(|(_, service)| service.unit.is_singleton()) {
         let Some(record) = state.services.get(name) else { continue };
         let placed = state.placed.placement().service(name.as_str());
-        let mut wanted = Wanted::default();
+        let mut wanted = DesiredReplicas::default();
         wanted.set(state, name, placed.map(|(index, assignment)| (index, assignment.node.clone())).collect());
         engine.set_service(name.clone(), demands.make(state, &wanted, name, service, record));
     }
@@ -77,5 +79,5 @@ fn default_moves(state: &State) -> u32 {
 
 /// Checks that the changes of a proposal still fit, and returns them with the ports that the replicas get.
 pub fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, String> {
-    fitting(&mut engine(state, Joining::Absent), state.placed.placement(), changes)
+    fitting(&mut engine(state, UnjoinedNodes::Absent), state.placed.placement(), changes)
 }

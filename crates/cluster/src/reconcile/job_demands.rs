@@ -6,13 +6,13 @@ use crate::State;
 
 /// The part of a job's record that its demands depend on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Opened {
+pub(super) struct JobInputs {
     revision: Revision,
     /// The open attempt, and the node that it is on or must run on.
     attempt: Option<(u32, Option<Name>)>,
 }
 
-impl Opened {
+impl JobInputs {
     /// Reads it from the state. Returns `None` for an unknown job.
     pub(super) fn of(state: &State, name: &ServiceName) -> Option<Self> {
         let record = state.jobs.get(name)?;

@@ -2,7 +2,7 @@ use icefield_api::{AttemptOutcome, JobRun, ReplicaState, RunCause};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Job, Millis, ServiceName, Timestamp};
 
-use super::dependencies::{Unmet, unmet};
+use super::dependencies::{UnmetDependency, unmet};
 use crate::observe::Observations;
 use crate::state::{JobRecord, JobStep};
 use crate::{Command, State};
@@ -12,14 +12,14 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
     let due = spec.jobs.iter().filter_map(|(name, job)| {
         let record = state.jobs.get(name)?;
-        let step = View { state, seen, name, job, record, now }.step()?;
+        let step = JobView { state, seen, name, job, record, now }.step()?;
         Some(Command::Job { at: now, job: name.clone(), step })
     });
     due.collect()
 }
 
 /// Returns a dependency of the job that is not ready, if its run has not begun because of that.
-pub(crate) fn run_follows(state: &State, name: &ServiceName) -> Option<Unmet> {
+pub(crate) fn run_follows(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
     let job = state.spec.as_deref()?.jobs.get(name)?;
     let run = state.jobs.get(name)?.run.as_ref()?;
     unmet(state, &job.after).filter(|_| run.started.is_none())
@@ -49,7 +49,7 @@ fn resumes(job: &Job, run: &JobRun) -> Timestamp {
 ///
 /// The rules: an attempt begins only when no node may still run an earlier one, and is never started twice. An attempt
 /// that is lost with its node has failed, unless the node comes back in time and reports a success.
-struct View<'a> {
+struct JobView<'a> {
     state: &'a State,
     seen: &'a Observations,
     name: &'a ServiceName,
@@ -58,7 +58,7 @@ struct View<'a> {
     now: Timestamp,
 }
 
-impl View<'_> {
+impl JobView<'_> {
     fn step(&self) -> Option<JobStep> {
         if let Some(ended) = self.record.run.as_ref().and_then(|run| self.ended(run)) {
             return Some(ended);

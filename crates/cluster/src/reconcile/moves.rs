@@ -4,7 +4,7 @@ use icefield_api::CopyState;
 use icefield_placement::{Exclusion, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
-use super::host::Joining;
+use super::host::UnjoinedNodes;
 use super::placing::solve;
 use crate::observe::Observations;
 use crate::state::{MoveEnd, VolumeMove, VolumeStep};
@@ -17,7 +17,8 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
 }
 
 fn step(state: &State, seen: &Observations, replica: &ReplicaId, one: &VolumeMove) -> Option<VolumeStep> {
-    let (id, folder) = (replica.clone(), one.folder.clone());
+    let id = replica.clone();
+    let folder = one.folder.clone();
     let abandon =
         |reason, copied| Some(VolumeStep::Abandon { replica: id.clone(), folder: folder.clone(), reason, copied });
     let copy = seen.node(one.to.as_str()).and_then(|observed| observed.copy(&one.folder));
@@ -37,7 +38,7 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, one: &VolumeMov
 
 /// Returns the rules that keep `replica` off the node `to` if its volumes are there; `None` if it fits.
 pub(crate) fn obstacles(state: &State, replica: &ReplicaId, to: &Name) -> Option<Arc<Vec<Exclusion>>> {
-    let mut unplaced = solve(&state.with_volumes_on(replica, to), Joining::Absent).unplaced.into_iter();
+    let mut unplaced = solve(&state.with_volumes_on(replica, to), UnjoinedNodes::Absent).unplaced.into_iter();
     unplaced.find(|unplaced| unplaced.replica == *replica).map(|unplaced| unplaced.reasons)
 }
 

@@ -10,7 +10,8 @@ const POINT: u128 = 1_000_000_000;
 pub(crate) fn objective(spec: &Spec) -> Objective {
     let policy = &spec.policy;
     let balance = policy.balance.iter().filter_map(|rule| {
-        let (target, ratio) = (rule.amount.get(), unit(spec, &rule.resource));
+        let target = rule.amount.get();
+        let ratio = unit(spec, &rule.resource);
         let weight = weight(rule.weight, u128::from(target) * u128::from(ratio))?;
         Some(Balance { resource: rule.resource.clone(), with: rule.with.clone(), target, ratio, weight })
     });

@@ -2,8 +2,8 @@ use icefield_placement::{ChangeKind, Engine, Host, Placement, Solution, driver_o
 use icefield_spec::ResolvedSpec;
 
 use super::demands::Demands;
+use super::desired_replicas::DesiredReplicas;
 use super::objective::objective;
-use super::wanted::Wanted;
 use crate::State;
 
 /// Places every replica of `spec` on a fleet in which all nodes are present and empty. Compilation and plans without a
@@ -17,7 +17,8 @@ pub fn place_offline(spec: &ResolvedSpec) -> (Solution, Placement) {
     for (namespace, quota) in &spec.namespaces {
         engine.set_quota(namespace.clone(), Some(quota.clone()));
     }
-    let (demands, mut wanted) = (Demands::of(spec), Wanted::default());
+    let demands = Demands::of(spec);
+    let mut wanted = DesiredReplicas::default();
     for (name, service) in &spec.services {
         if service.daemon {
             let nodes = engine.daemon_ties(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());

@@ -1,19 +1,19 @@
 use icefield_placement::{Engine, Solution};
 
 use super::demands::Demands;
-use super::host::{Joining, host};
-use super::job_demands::Opened;
+use super::desired_replicas::{DesiredReplicas, nodes_of};
+use super::host::{UnjoinedNodes, host};
+use super::job_demands::JobInputs;
 use super::objective::objective;
-use super::wanted::{Wanted, nodes_of};
 use crate::State;
 
 /// Returns the changes that the placement needs.
-pub(crate) fn solve(state: &State, joining: Joining) -> Solution {
+pub(crate) fn solve(state: &State, joining: UnjoinedNodes) -> Solution {
     engine(state, joining).solve()
 }
 
 /// Creates a placement engine with everything in the state that it depends on.
-pub(crate) fn engine(state: &State, joining: Joining) -> Engine {
+pub(crate) fn engine(state: &State, joining: UnjoinedNodes) -> Engine {
     let mut engine = Engine::new();
     engine.set_placement(state.placed.placement());
     let Some(spec) = state.spec.as_deref() else { return engine };
@@ -24,7 +24,8 @@ pub(crate) fn engine(state: &State, joining: Joining) -> Engine {
     for (namespace, quota) in &spec.namespaces {
         engine.set_quota(namespace.clone(), Some(quota.clone()));
     }
-    let (demands, mut wanted) = (Demands::of(spec), Wanted::default());
+    let demands = Demands::of(spec);
+    let mut wanted = DesiredReplicas::default();
     for (name, service) in &spec.services {
         if service.daemon {
             wanted.set(state, name, nodes_of(&engine, state, name, service));
@@ -34,7 +35,7 @@ pub(crate) fn engine(state: &State, joining: Joining) -> Engine {
         }
     }
     for (name, job) in &spec.jobs {
-        if let Some(opened) = Opened::of(state, name) {
+        if let Some(opened) = JobInputs::of(state, name) {
             engine.set_service(name.clone(), opened.demands(demands, state, name, job));
         }
     }
@@ -52,7 +53,7 @@ mod tests {
     use crate::state::sample::{Sample, name, replica, revision, spec, time};
 
     fn solution(sample: &Sample) -> Solution {
-        solve(&sample.state, Joining::Absent)
+        solve(&sample.state, UnjoinedNodes::Absent)
     }
 
     #[test]

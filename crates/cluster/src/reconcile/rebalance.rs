@@ -1,5 +1,5 @@
-use super::kept::Kept;
-use super::possible::Possible;
+use super::incremental_planner::IncrementalPlanner;
+use super::safe_moves::SafeMoves;
 use crate::observe::Observations;
 use crate::state::RebalanceStep;
 use crate::{Command, State};
@@ -15,20 +15,20 @@ use icefield_spec::Timestamp;
 pub(super) fn due(
     state: &State,
     seen: &Observations,
-    kept: &mut Kept,
-    tried: &mut Possible,
+    planner: &mut IncrementalPlanner,
+    tried: &mut SafeMoves,
     now: Timestamp,
 ) -> Option<Command> {
     let rebalance = state.rebalance.as_ref()?;
     // A singleton would be down for a while, which a better layout is not worth.
     let left: Vec<_> = rebalance.left.iter().filter(|change| !state.is_singleton(&change.replica)).cloned().collect();
-    let possible = Possible::new(state, seen, kept.wanted(), &left, now);
+    let possible = SafeMoves::new(state, seen, planner.wanted(), &left, now);
     if *tried == possible {
         return None;
     }
     tried.clone_from(&possible);
     let waits = possible.waits;
-    let changes = possible.step(state, kept);
+    let changes = possible.step(state, planner);
     if !changes.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes });
     }

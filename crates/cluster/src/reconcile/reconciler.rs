@@ -4,9 +4,9 @@ use icefield_api::StateVersion;
 use icefield_placement::{Solution, Unplaced};
 use icefield_spec::{Name, Timestamp};
 
-use super::drain::Leaving;
-use super::kept::Kept;
-use super::possible::Possible;
+use super::drain::DrainMoves;
+use super::incremental_planner::IncrementalPlanner;
+use super::safe_moves::SafeMoves;
 use super::{
     Config, bases, drain, health, holders, jobs, leases, moves, rebalance, rollouts, stranded, troubles, trust,
 };
@@ -25,7 +25,7 @@ pub fn reconcile(state: &State, seen: &Observations, config: &Config, now: Times
 }
 
 /// The outcome of a placement.
-struct Placing {
+struct PlacementOutcome {
     /// True if nothing has to change.
     settled: bool,
     unplaced: Vec<Unplaced>,
@@ -37,11 +37,11 @@ pub struct Reconciler {
     /// The basis, the suspect nodes and the foreign ports with which the placement last needed no changes.
     settled: Option<(StateVersion, BTreeSet<Name>, ForeignPorts)>,
     /// The placement engine.
-    kept: Kept,
+    planner: IncrementalPlanner,
     /// The moves away from draining nodes.
-    leaving: Leaving,
+    leaving: DrainMoves,
     /// The moves of a rebalancing that were tried last.
-    tried: Possible,
+    tried: SafeMoves,
     /// The number of placement decisions so far.
     decisions: u64,
 }
@@ -96,7 +96,7 @@ impl Reconciler {
         seen: &Observations,
         config: &Config,
         now: Timestamp,
-    ) -> (Vec<Command>, Option<Placing>) {
+    ) -> (Vec<Command>, Option<PlacementOutcome>) {
         if let Some(step) = trust::due(state, now) {
             return (vec![step], None);
         }
@@ -107,17 +107,18 @@ impl Reconciler {
         if !leases.is_empty() || state.spec.is_none() {
             return (leases, None);
         }
-        let (suspects, foreign_ports) = (&seen.health().suspects, seen.foreign_ports());
+        let suspects = &seen.health().suspects;
+        let foreign_ports = seen.foreign_ports();
         let settled = self
             .settled
             .as_ref()
             .is_some_and(|(basis, of, besides)| *basis == state.basis && of == suspects && *besides == foreign_ports);
         let placing = (!settled).then(|| {
             self.decisions += 1;
-            let Solution { changes, unplaced } = self.kept.solve(state, suspects, &foreign_ports);
+            let Solution { changes, unplaced } = self.planner.solve(state, suspects, &foreign_ports);
             let changes = holders::permitted(state, changes);
             let settled = changes.is_empty();
-            (changes, Placing { settled, unplaced })
+            (changes, PlacementOutcome { settled, unplaced })
         });
         match placing {
             Some((changes, placing)) if !placing.settled => {
@@ -128,14 +129,14 @@ impl Reconciler {
                 if let Some(leave) = stranded::due(state, seen, now) {
                     return (vec![leave], placing.map(|(_, placing)| placing));
                 }
-                let mut commands = rollouts::due(state, seen, self.kept.wanted(), now);
+                let mut commands = rollouts::due(state, seen, self.planner.wanted(), now);
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(bases::due(state, seen, now));
                 if commands.is_empty() {
-                    commands.extend(drain::due(state, seen, &mut self.kept, &mut self.leaving, now));
+                    commands.extend(drain::due(state, seen, &mut self.planner, &mut self.leaving, now));
                 }
                 if commands.is_empty() {
-                    commands.extend(rebalance::due(state, seen, &mut self.kept, &mut self.tried, now));
+                    commands.extend(rebalance::due(state, seen, &mut self.planner, &mut self.tried, now));
                 }
                 (commands, placing.map(|(_, placing)| placing))
             }

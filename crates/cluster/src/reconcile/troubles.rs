@@ -206,8 +206,8 @@ mod tests {
             case.full("n1", (turn % 2 == 0).then_some(1));
             case.pass(Some(3), Some(3));
         }
-        let told = case.messages("node n1").iter().filter(|message| message.contains("disk")).count();
-        assert!((10..30).contains(&told), "{told}");
+        let reported = case.messages("node n1").iter().filter(|message| message.contains("disk")).count();
+        assert!((10..30).contains(&reported), "{reported}");
     }
 
     #[test]
@@ -230,7 +230,7 @@ mod tests {
         assert_eq!(case.sample.state.placed.on_node("n2").count(), 2);
         let removed = case.messages("web/0").into_iter().chain(case.messages("web/1"));
         assert!(removed.into_iter().any(|message| message.contains("the disk of n1 is full")));
-        let solution = crate::reconcile::solve(&case.sample.state, crate::reconcile::Joining::Absent);
+        let solution = crate::reconcile::solve(&case.sample.state, crate::reconcile::UnjoinedNodes::Absent);
         assert!(!solution.changes.iter().any(|change| matches!(change.kind, ChangeKind::Move { .. })));
     }
 

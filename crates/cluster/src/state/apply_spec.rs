@@ -22,10 +22,11 @@ impl State {
             return Ok(Effect::Nothing);
         }
         self.check_cluster(&spec)?;
-        let (before, moving) = (self.spec.clone(), self.moving_nodes());
+        let before = self.spec.clone();
+        let moving = self.moving_nodes();
         let events = self.take_up(version, at, spec.resolve());
         let mut changed = self.declared_anew(before.as_deref());
-        changed.extend(before.iter().flat_map(|before| self.told_other_names(before)));
+        changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_names(before)));
         changed.extend(moving);
         changed.extend(self.with_other_sinks(before.as_deref()));
         self.refresh(&changed);
@@ -64,7 +65,7 @@ impl State {
     }
 
     /// Returns the nodes with replicas whose names for other services stood for different services in `before`.
-    fn told_other_names(&self, before: &Spec) -> BTreeSet<Name> {
+    fn nodes_with_changed_names(&self, before: &Spec) -> BTreeSet<Name> {
         let Some(spec) = self.spec.as_deref().filter(|spec| !spec.services.keys().eq(before.services.keys())) else {
             return BTreeSet::new();
         };
@@ -95,9 +96,11 @@ impl State {
             self.history.pop_front();
         }
 
-        let (is_ordered, is_named) = (self.orders_rollouts(), self.is_named());
+        let is_ordered = self.orders_rollouts();
+        let is_named = self.is_named();
         let mut events = EventBatch::new(at);
-        let (services, nodes) = (spec.services.len() as u64, spec.node_count());
+        let services = spec.services.len() as u64;
+        let nodes = spec.node_count();
         events.add(EventDetails::Spec(SpecEvent::Applied { revision, services, nodes }));
         for (name, service) in &spec.services {
             let declared_before = before.as_ref().and_then(|before| before.services.get(name));
@@ -204,10 +207,10 @@ mod tests {
     fn tells_what_was_applied() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
-        let told: Vec<_> = sample.state.events.iter().rev().take(2).map(|event| event.message()).collect();
+        let reported: Vec<_> = sample.state.events.iter().rev().take(2).map(|event| event.message()).collect();
         let short = |text: &str| revision(text).short();
-        assert_eq!(told[0], format!("rollout started: revision {} → {}", short("a"), short("b")));
-        assert_eq!(told[1], format!("spec {} applied: 1 service, 2 nodes", web("b", 2).revision().short()));
+        assert_eq!(reported[0], format!("rollout started: revision {} → {}", short("a"), short("b")));
+        assert_eq!(reported[1], format!("spec {} applied: 1 service, 2 nodes", web("b", 2).revision().short()));
         assert_eq!(sample.state.history.len(), 2);
     }
 

@@ -3,7 +3,7 @@ use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, Revision, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::expected::{Expected, Outdated};
+use super::expected::{ExpectedState, Outdated};
 use super::{BaseStep, JobStep, Refusal, SecretStep, TroubleStep, TrustStep, VolumeStep};
 
 /// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
@@ -19,7 +19,7 @@ pub enum Command {
         spec: Box<Spec>,
         /// The state that the spec was planned against. The command is refused if that has changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        expect: Option<Expected>,
+        expect: Option<ExpectedState>,
     },
     /// Changes the placement.
     Place {

@@ -7,7 +7,7 @@ use crate::count::count;
 
 /// The state that a spec was planned against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Expected {
+pub struct ExpectedState {
     /// The revision of the spec in force; `None` if there was none yet.
     pub spec: Option<Revision>,
     /// The basis of the state; `None` if only the spec must be the same.
@@ -28,8 +28,8 @@ impl State {
     /// Compares the state with the one that `spec` was planned against; `now` is the time.
     /// Returns `None` if the plan is up to date, and always if the spec is in force already, because it changes
     /// nothing.
-    pub fn outdated(&self, now: Timestamp, spec: &Spec, expected: Option<Expected>) -> Option<Outdated> {
-        let Expected { spec: expected, basis } = expected?;
+    pub fn outdated(&self, now: Timestamp, spec: &Spec, expected: Option<ExpectedState>) -> Option<Outdated> {
+        let ExpectedState { spec: expected, basis } = expected?;
         if self.spec.as_deref() == Some(spec) {
             return None;
         }
@@ -101,12 +101,12 @@ mod tests {
         spec(&NODES, &[("web", version, 2)])
     }
 
-    fn apply(sample: &mut Sample, spec: &Spec, expected: Expected) -> Applied {
+    fn apply(sample: &mut Sample, spec: &Spec, expected: ExpectedState) -> Applied {
         sample.command(Command::Apply { at: time(60_000), spec: Box::new(spec.clone()), expect: Some(expected) })
     }
 
-    fn on(spec: Option<&Spec>) -> Expected {
-        Expected { spec: spec.map(Spec::revision), basis: None }
+    fn on(spec: Option<&Spec>) -> ExpectedState {
+        ExpectedState { spec: spec.map(Spec::revision), basis: None }
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn a_change_of_the_basis_is_noticed_only_if_that_is_asked_for() {
         let mut sample = Sample::with(&NODES, &web("a"));
-        let then = Expected { basis: Some(sample.state.basis), ..on(Some(&web("a"))) };
+        let then = ExpectedState { basis: Some(sample.state.basis), ..on(Some(&web("a"))) };
         sample.done(Command::Note {
             at: time(3),
             notes: vec![(icefield_api::EventKind::Note, "operator".into(), "x".into())],

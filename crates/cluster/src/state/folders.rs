@@ -83,7 +83,8 @@ impl State {
         let owner = owners.find(|(_, named)| is_it(named));
         let data = claimed.name.clone();
         if let Some((owner, _)) = owner.filter(|(owner, _)| *owner != service && spec.services.contains_key(*owner)) {
-            let (service, owner) = (service.to_string(), owner.to_string());
+            let service = service.to_string();
+            let owner = owner.to_string();
             return Err(NamedVolumeProblem::InUse { service, data, owner });
         }
         let left = self.left.iter().map(|(_, left)| left);

@@ -33,7 +33,8 @@ impl State {
                     return Err(JobRefusal::UnderWay { job: name.clone(), run: run.number }.into());
                 }
                 if record.revision != revision {
-                    let (job, declared) = (name.clone(), record.revision);
+                    let job = name.clone();
+                    let declared = record.revision;
                     return Err(JobRefusal::OtherRevision { job, declared, revision }.into());
                 }
                 record.next = next.or(record.next);
@@ -74,11 +75,11 @@ impl State {
                 (last.exit_code, last.took, last.message) = (exit_code, took, message.clone());
                 let replica = ReplicaId::new(name.clone(), attempt);
                 self.give_up(version, &replica);
-                let said = message.unwrap_or_else(|| outcome.to_string());
+                let summary = message.unwrap_or_else(|| outcome.to_string());
                 if succeeded {
                     self.end_run(at, name, RunOutcome::Succeeded, String::new());
                 } else if !was_lost {
-                    self.fail_attempt(at, name, &format!("{name}/{attempt} {said}"), retries);
+                    self.fail_attempt(at, name, &format!("{name}/{attempt} {summary}"), retries);
                 }
                 Ok(Effect::Basis)
             }
@@ -165,7 +166,9 @@ impl State {
             let declared_before = before.and_then(|before| before.jobs.get(name));
             match self.jobs.get_mut(name) {
                 Some(record) => record.declare(name, declared_before, job),
-                None => drop(self.jobs.insert(name.clone(), JobRecord::first(name, job))),
+                None => {
+                    self.jobs.insert(name.clone(), JobRecord::first(name, job));
+                }
             }
         }
         let names: Vec<ServiceName> = self.jobs.keys().cloned().collect();

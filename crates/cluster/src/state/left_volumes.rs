@@ -153,7 +153,8 @@ impl State {
             return;
         }
         let index = (!self.is_job(&replica.service)).then_some(replica.index);
-        let (namespace, folder) = (self.volumes_of(replica).cloned(), self.special_folder(replica).cloned());
+        let namespace = self.volumes_of(replica).cloned();
+        let folder = self.special_folder(replica).cloned();
         let named = self.declared_service(&replica.service).and_then(|service| service.named_volume.clone());
         let node = node.clone();
         let volume = LeftVolume { index, namespace, folder, named, node, since: at, reason, removing: false };
@@ -163,8 +164,10 @@ impl State {
     /// Records the complete copy of `replica`'s volumes on a node that did not get them in the end.
     pub(super) fn leave_copy(&mut self, at: Timestamp, replica: &ReplicaId, node: &Name, folder: VolumeFolder) {
         let namespace = self.volumes_of(replica).cloned();
-        let (index, reason) = (Some(replica.index), LeftReason::CopyUnused);
-        let (folder, node) = (Some(folder), node.clone());
+        let index = Some(replica.index);
+        let reason = LeftReason::CopyUnused;
+        let folder = Some(folder);
+        let node = node.clone();
         let volume = LeftVolume { index, namespace, folder, named: None, node, since: at, reason, removing: false };
         self.left.add(&replica.service, volume);
     }

@@ -24,7 +24,6 @@ mod job;
 mod job_record;
 mod job_step;
 mod journal;
-mod kept_specs;
 mod lease;
 mod left_volumes;
 mod moves;
@@ -33,6 +32,7 @@ mod node;
 mod node_record;
 mod note;
 mod packages;
+mod past_specs;
 mod place;
 mod placed;
 mod rebalance;
@@ -69,13 +69,12 @@ pub use event::{
     EventDetails, EventRecord, JobEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent, SecretEvent,
     SpecEvent, SystemEvent, TroubleEvent, TrustEvent, UntieReason, VolumeEvent,
 };
-pub use expected::{Expected, Outdated, ago};
+pub use expected::{ExpectedState, Outdated, ago};
 pub use fingerprint::Fingerprint;
 pub use folders::NamedVolumeProblem;
 pub use holders::Holders;
 pub use job_record::JobRecord;
 pub use job_step::JobStep;
-pub use kept_specs::KeptSpecs;
 pub use lease::FormerLease;
 pub use left_volumes::{LeftVolume, LeftVolumes};
 pub use moves::{MoveEnd, VolumeMove, VolumeMoves};
@@ -83,6 +82,7 @@ pub use names::NAMED;
 pub(crate) use names::ReportedNames;
 pub use node_record::NodeRecord;
 pub use packages::packages_of;
+pub use past_specs::KeptSpecs;
 pub use placed::{Decision, Placed};
 pub use rebalance::Rebalance;
 pub use refusal::{
@@ -95,12 +95,12 @@ pub use restart::Restart;
 pub use rollout_record::Rollout;
 pub use rollout_subject::{RolloutSubject, RolloutTarget};
 pub use scale::Scales;
-pub use secrets::{Grant, KeyRecord, Missing, SecretId, SecretRecord, SecretStep, Secrets, Version};
+pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, SecretStep, Secrets, Version};
 pub use service_record::ServiceRecord;
 pub use shortlist::Shortlist;
 pub use ties::Ties;
 pub use troubles::{TroubleStep, Troubles};
-pub use trust::{Enrolment, JoinRecord, Renewal, Secret, Trust, TrustStep, Used, UserRecord, VALIDITY};
+pub use trust::{Enrolment, JoinRecord, JoinTokenUse, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY};
 pub use volume_step::{MOVABLE, VolumeStep};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -311,7 +311,7 @@ impl State {
             },
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Register { at, node, address, api, capacity, drivers, plan_schema, started } => {
-                let facts = register::Facts { address, api, capacity, drivers, plan_schema, started };
+                let facts = register::NodeFacts { address, api, capacity, drivers, plan_schema, started };
                 Ok(self.register(at, node, facts))
             }
             Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),

@@ -69,7 +69,8 @@ impl State {
     /// # Errors
     /// They cannot, or move elsewhere already.
     pub(crate) fn check_move(&self, owner: &VolumeOwner, to: &Name) -> Result<(ReplicaId, Name), VolumeRefusal> {
-        let (id, node) = (|| owner.clone(), || to.clone());
+        let id = || owner.clone();
+        let node = || to.clone();
         let Some(index) = owner.index else { return Err(VolumeRefusal::OfJob { owner: id() }) };
         let replica = ReplicaId::new(owner.service.clone(), index);
         let is_daemon = self.declared_service(&owner.service).is_some_and(|service| service.daemon);

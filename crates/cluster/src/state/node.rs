@@ -77,7 +77,8 @@ impl State {
         };
         let is_empty = record.draining && on_it == 0;
         if !(force || record.lost || is_empty) {
-            let (draining, replicas) = (record.draining, on_it as u64);
+            let draining = record.draining;
+            let replicas = on_it as u64;
             return Err(NodeRefusal::NotDrained { node: node.clone(), draining, replicas }.into());
         }
         (record.removed, record.lost) = (true, true);

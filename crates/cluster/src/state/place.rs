@@ -113,12 +113,15 @@ impl State {
         if current == Some(from) {
             return Ok(());
         }
-        let (replica, node, expected) = (replica.clone(), current.cloned(), from.clone());
+        let replica = replica.clone();
+        let node = current.cloned();
+        let expected = from.clone();
         Err(PlaceRefusal::Elsewhere { replica, node, expected })
     }
 
     fn check_target(&self, replica: &ReplicaId, to: &Assignment) -> Result<(), PlaceRefusal> {
-        let (id, target) = (|| replica.clone(), || to.node.clone());
+        let id = || replica.clone();
+        let target = || to.node.clone();
         if !self.nodes.contains_key(&to.node) || !self.declares(to.node.as_str()) {
             return Err(PlaceRefusal::NoSuchNode { replica: id(), node: target() });
         }

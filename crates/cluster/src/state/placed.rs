@@ -9,7 +9,7 @@ use super::journal::Journal;
 
 /// The placement of all replicas, with the reasons for it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(from = "Stored")]
+#[serde(from = "StoredPlacement")]
 pub struct Placed {
     placement: Placement,
     decisions: BTreeMap<ReplicaId, Decision>,
@@ -30,13 +30,13 @@ pub struct Decision {
 }
 
 #[derive(Deserialize)]
-struct Stored {
+struct StoredPlacement {
     placement: Placement,
     decisions: BTreeMap<ReplicaId, Decision>,
 }
 
-impl From<Stored> for Placed {
-    fn from(stored: Stored) -> Self {
+impl From<StoredPlacement> for Placed {
+    fn from(stored: StoredPlacement) -> Self {
         let mut by_node: BTreeMap<Name, BTreeSet<ReplicaId>> = BTreeMap::new();
         for (replica, assignment) in stored.placement.iter() {
             by_node.entry(assignment.node.clone()).or_default().insert(replica);
@@ -51,7 +51,7 @@ impl Placed {
         let placement = self.placement.iter().map(|(id, assignment)| (renamed(&id), assignment.clone())).collect();
         let decisions =
             std::mem::take(&mut self.decisions).into_iter().map(|(id, made)| (renamed(&id), made)).collect();
-        *self = Stored { placement, decisions }.into();
+        *self = StoredPlacement { placement, decisions }.into();
     }
 
     /// Returns the node, revision and ports of every replica.

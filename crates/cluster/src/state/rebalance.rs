@@ -73,7 +73,8 @@ impl State {
             node == from
         });
         if rebalance.left.is_empty() {
-            let (done, moves) = (rebalance.done, rebalance.moves);
+            let done = rebalance.done;
+            let moves = rebalance.moves;
             self.rebalance = None;
             events.add(EventDetails::Rebalance(RebalanceEvent::Done { done, moves }));
         }
@@ -83,7 +84,8 @@ impl State {
     /// under way.
     pub(super) fn end_rebalance(&mut self, reason: Option<String>, events: &mut EventBatch) -> bool {
         let Some(rebalance) = self.rebalance.take() else { return false };
-        let (left, moves) = (rebalance.left.len() as u64, rebalance.moves);
+        let left = rebalance.left.len() as u64;
+        let moves = rebalance.moves;
         events.add(EventDetails::Rebalance(RebalanceEvent::Ended { left, moves, reason }));
         true
     }

@@ -7,7 +7,7 @@ use super::{Effect, NodeRecord, State};
 
 /// The facts that an agent registers its node with.
 #[derive(Debug)]
-pub(super) struct Facts {
+pub(super) struct NodeFacts {
     pub(super) address: String,
     pub(super) api: String,
     pub(super) capacity: Capacity,
@@ -18,8 +18,8 @@ pub(super) struct Facts {
 
 impl State {
     /// Records the facts of a node.
-    pub(super) fn register(&mut self, at: Timestamp, node: Name, facts: Facts) -> Effect {
-        let Facts { address, api, capacity, drivers, plan_schema, started } = facts;
+    pub(super) fn register(&mut self, at: Timestamp, node: Name, facts: NodeFacts) -> Effect {
+        let NodeFacts { address, api, capacity, drivers, plan_schema, started } = facts;
         let event = match self.nodes.get_mut(&node) {
             None => {
                 let record = NodeRecord {

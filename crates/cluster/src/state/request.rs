@@ -41,7 +41,7 @@ mod tests {
 
     use super::*;
     use crate::state::sample::{Sample, name, refusal, spec, time, version};
-    use crate::state::{Applied, Expected, Outdated, TYPED, Unknown};
+    use crate::state::{Applied, ExpectedState, Outdated, TYPED, Unknown};
 
     fn again(proposal: &Proposal) -> Proposal {
         serde_json::from_str(&serde_json::to_string(proposal).unwrap()).unwrap()
@@ -107,7 +107,7 @@ mod tests {
 
         let next = spec(&["n1"], &[("web", "a", 1)]);
         let apply = |basis| {
-            let expect = Some(Expected { spec: Some(spec(&["n1"], &[]).revision()), basis: Some(basis) });
+            let expect = Some(ExpectedState { spec: Some(spec(&["n1"], &[]).revision()), basis: Some(basis) });
             Proposal {
                 command: Command::Apply { at: time(1), spec: Box::new(next.clone()), expect },
                 request: request("apply"),

@@ -24,11 +24,11 @@ struct Slice {
     last: Timestamp,
     /// The outcomes by idempotency key. It is a hash map, because each new request is looked up in every slice.
     #[serde(serialize_with = "sorted")]
-    outcomes: HashMap<Fingerprint, Outcome>,
+    outcomes: HashMap<Fingerprint, RequestOutcome>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Outcome {
+struct RequestOutcome {
     content: Fingerprint,
     applied: Applied,
 }
@@ -74,7 +74,7 @@ impl Requests {
         if let Some(newest) = self.0.back_mut() {
             let newest = Arc::make_mut(newest);
             newest.last = newest.last.max(at);
-            newest.outcomes.insert(key, Outcome { content, applied });
+            newest.outcomes.insert(key, RequestOutcome { content, applied });
         }
         self.forget(at);
     }
@@ -93,7 +93,7 @@ impl Requests {
 
 /// Serialises outcomes in the order of their keys, so that equal states have equal snapshots.
 #[expect(clippy::disallowed_methods, reason = "the outcomes are sorted at once")]
-fn sorted<S: Serializer>(outcomes: &HashMap<Fingerprint, Outcome>, serializer: S) -> Result<S::Ok, S::Error> {
+fn sorted<S: Serializer>(outcomes: &HashMap<Fingerprint, RequestOutcome>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(outcomes.iter().collect::<BTreeMap<_, _>>())
 }
 

@@ -118,7 +118,8 @@ impl State {
 
 /// Refuses to restart a service whose last rollout is not over.
 fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), RestartRefusal> {
-    let (rollout, service) = (&record.rollout, service.clone());
+    let rollout = &record.rollout;
+    let service = service.clone();
     Err(match rollout.state {
         RolloutState::Done | RolloutState::RolledBack => return Ok(()),
         _ if rollout.restart.is_some() => RestartRefusal::UnderWay { service },

@@ -74,7 +74,8 @@ impl RolledService<'_> {
         let most = declared.update.surge(declared.replicas) as usize;
         let before = if hidden { self.record.rollout.green.len() } else { self.record.rollout.surge.len() };
         if before + new.len() > most {
-            let (most, present) = (most as u64, before as u64);
+            let most = most as u64;
+            let present = before as u64;
             return Err(RolloutRefusal::TooMany { service: self.service.clone(), most, present });
         }
         if let Some(index) = new.iter().find(|index| self.record.has(**index, declared.replicas)) {
@@ -170,7 +171,8 @@ impl RolledService<'_> {
     /// Fails the rollout or the restart. A rollout goes back to the good revision if the service declares that;
     /// `placed` has the revisions of its replicas.
     pub(super) fn fail(&mut self, placed: &BTreeMap<u32, Revision>, reason: String) -> RolloutEvent {
-        let (replicas, at) = (self.replicas(), self.at);
+        let replicas = self.replicas();
+        let at = self.at;
         let record = &mut *self.record;
         if record.rollout.restart.take().is_some() {
             // There is nothing to go back to: the revision is the same.

@@ -101,7 +101,8 @@ impl State {
             (Some(replicas), _) => replicas,
             (None, Some(scale)) => scale.declared,
             (None, None) => {
-                let (service, replicas) = (service.clone(), declared.replicas);
+                let service = service.clone();
+                let replicas = declared.replicas;
                 return Err(SpecRefusal::NotScaled { service, replicas }.into());
             }
         };
@@ -118,7 +119,8 @@ impl State {
     ) -> Result<Effect, Refusal> {
         let spec = self.scaled_spec(service, replicas)?;
         let number = |spec: &Spec| spec.services.get(service).map_or(0, |service| service.replicas);
-        let (before, after) = (self.spec.as_deref().map_or(0, number), number(&spec));
+        let before = self.spec.as_deref().map_or(0, number);
+        let after = number(&spec);
         if before == after {
             return Ok(Effect::Nothing);
         }
@@ -217,8 +219,9 @@ mod tests {
         other.services.get_mut("web").unwrap().replicas = 4;
         assert!(matches!(by("back", apply(other)), Applied::Refused(_)));
         assert_eq!(replicas(&sample), 5);
-        let told: Vec<_> = sample.state.history.iter().map(|entry| (entry.by.as_deref(), entry.scaled_to)).collect();
-        assert_eq!(told, [(None, None), (Some("user of-front"), Some(5)), (Some("user of-back"), None)]);
+        let reported: Vec<_> =
+            sample.state.history.iter().map(|entry| (entry.by.as_deref(), entry.scaled_to)).collect();
+        assert_eq!(reported, [(None, None), (Some("user of-front"), Some(5)), (Some("user of-back"), None)]);
     }
 
     #[test]

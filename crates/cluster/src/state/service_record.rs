@@ -77,7 +77,8 @@ impl ServiceRecord {
         }
         self.good = Some(self.target);
         self.previous = self.previous.filter(|previous| *previous != self.target);
-        let (target, previous) = (self.target, self.previous);
+        let target = self.target;
+        let previous = self.previous;
         self.earlier.retain(|earlier| *earlier != target && Some(*earlier) != previous);
         while self.earlier.len() > Self::EARLIER {
             self.earlier.pop_front();

@@ -91,7 +91,8 @@ fn undo(
     (replicas, placed): (u32, &BTreeMap<u32, Revision>),
     at: Timestamp,
 ) -> Result<RolloutEvent, RolloutRefusal> {
-    let (undone, kept) = (record.target, record.ways_back());
+    let undone = record.target;
+    let kept = record.ways_back();
     let subject = || RolloutSubject::Service(service.clone());
     let to = match (record.rollout.outcome(), to) {
         (RolloutState::RollingBack, _) => return Err(RolloutRefusal::GoingBack { subject: subject() }),

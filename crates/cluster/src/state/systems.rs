@@ -15,7 +15,8 @@ impl State {
             return Effect::Nothing;
         }
         known.retain(|other| other.asked != entry.asked);
-        let (system, reason) = (entry.system.clone(), entry.message.clone());
+        let system = entry.system.clone();
+        let reason = entry.message.clone();
         let event = match entry.outcome {
             SystemState::RolledBack => Some(SystemEvent::RolledBack { system, reason }),
             SystemState::Failed => Some(SystemEvent::Failed { system, reason }),

@@ -118,7 +118,8 @@ impl State {
     fn not_left(&self, owner: &VolumeOwner, node: &Name) -> VolumeRefusal {
         let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0));
         let is_used = self.ties.get(&replica) == Some(node) && self.is_job(&owner.service) == owner.index.is_none();
-        let (owner, node) = (owner.clone(), node.clone());
+        let owner = owner.clone();
+        let node = node.clone();
         if is_used { VolumeRefusal::InUse { owner, node } } else { VolumeRefusal::NotLeft { owner, node } }
     }
 

@@ -90,12 +90,20 @@ impl State {
             }
         } else if let Some(record) = self.services.get_mut(&replica.service) {
             match folder.filter(|folder| *folder != VolumeFolder::of(replica, namespace.as_ref())) {
-                Some(folder) => drop(record.folders.insert(replica.index, folder)),
-                None => drop(record.folders.remove(&replica.index)),
+                Some(folder) => {
+                    record.folders.insert(replica.index, folder);
+                }
+                None => {
+                    record.folders.remove(&replica.index);
+                }
             }
             match namespace {
-                Some(namespace) => drop(record.volumes.insert(replica.index, namespace)),
-                None => drop(record.volumes.remove(&replica.index)),
+                Some(namespace) => {
+                    record.volumes.insert(replica.index, namespace);
+                }
+                None => {
+                    record.volumes.remove(&replica.index);
+                }
             }
         }
     }

@@ -3,7 +3,7 @@ use icefield_spec::Name;
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{BaseStanding, BaseView, base_waits_for};
+use crate::reconcile::{BaseView, NodeProgress, base_waits_for};
 use crate::state::BaseRecord;
 
 /// Returns the status of every base that has a system, by name.
@@ -21,15 +21,15 @@ pub fn base_status(state: &State, seen: &Observations, name: &Name) -> Option<Ba
         name: name.clone(),
         system: record.target.clone(),
         desired: number(view.able()),
-        updated: number(view.count(BaseStanding::Through)),
-        unable: number(view.count(BaseStanding::Unable)),
+        updated: number(view.count(NodeProgress::Through)),
+        unable: number(view.count(NodeProgress::Unable)),
         rollout: rollout(&view, record),
     })
 }
 
 fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
     let rollout = &record.rollout;
-    let unable = view.count(BaseStanding::Unable);
+    let unable = view.count(NodeProgress::Unable);
     let message = match rollout.state {
         RolloutState::Progressing => base_waits_for(view).unwrap_or_default(),
         RolloutState::Done if unable > 0 => format!("passed over {unable} whose agents activate no systems"),

@@ -99,8 +99,8 @@ impl ClosureDistribution {
         let others = some(near).chain(some(far));
         let peer =
             |candidate: &Candidate| Some(ClosurePeer { node: candidate.node.clone(), url: candidate.url.clone()? });
-        let mut told = BTreeSet::from([node]);
-        above.chain(others).filter(|one| told.insert(&one.node)).filter_map(peer).take(MOST).collect()
+        let mut listed = BTreeSet::from([node]);
+        above.chain(others).filter(|one| listed.insert(&one.node)).filter_map(peer).take(MOST).collect()
     }
 }
 
@@ -117,7 +117,8 @@ fn ancestors(line: &[Candidate], place: usize) -> impl Iterator<Item = &Candidat
 
 /// Returns the nodes whose plans contain the closure, and the closure's path.
 fn wanting(state: &State, hash: &str) -> (BTreeSet<Name>, Option<StorePath>) {
-    let (mut nodes, mut path) = (BTreeSet::new(), None);
+    let mut nodes = BTreeSet::new();
+    let mut path = None;
     let placement = state.placed.placement();
     for service in placement.services() {
         let mut known: BTreeMap<Revision, bool> = BTreeMap::new();

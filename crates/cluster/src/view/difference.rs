@@ -36,7 +36,8 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
         (Some(Value::Object(_)) | None, Some(Value::Object(_)) | None) => {
             let none = Map::new();
             let entries = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
-            let (old_entries, new_entries) = (entries(old), entries(new));
+            let old_entries = entries(old);
+            let new_entries = entries(new);
             if old_entries == none && new_entries == none {
                 found.push(change(path, old, new));
             }
@@ -48,7 +49,8 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
         // A command is shown as a whole; other lists are compared entry by entry.
         (Some(Value::Array(_)) | None, Some(Value::Array(_)) | None) if path != "run" => {
             let entries = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
-            let (old_entries, new_entries) = (entries(old), entries(new));
+            let old_entries = entries(old);
+            let new_entries = entries(new);
             let gone: Vec<&Value> = old_entries.iter().filter(|entry| !new_entries.contains(entry)).collect();
             let added: Vec<&Value> = new_entries.iter().filter(|entry| !old_entries.contains(entry)).collect();
             // An entry mostly replaces the one in its place, so long ones are cut where these two differ.
@@ -89,7 +91,8 @@ fn change(path: &str, old: Option<&Value>, new: Option<&Value>) -> FieldChange {
 /// Returns the change of a field whose value stays the same in its first `same` characters.
 fn change_after(same: usize, path: &str, old: Option<&Value>, new: Option<&Value>) -> FieldChange {
     let version = |text: String| if path.starts_with("secrets.") { format!("version {text}") } else { text };
-    let (old, new) = (old.map(text).map(version), new.map(text).map(version));
+    let old = old.map(text).map(version);
+    let new = new.map(text).map(version);
     let is_long = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim_end().contains('\n'));
     if is_long(&old) || is_long(&new) {
         let lines = match (&old, &new) {
@@ -140,7 +143,8 @@ fn cut(text: &str, same: usize) -> String {
     }
     let start = same.saturating_sub(LEAD).min(length - WIDTH);
     let part: String = text.chars().skip(start).take(WIDTH).collect();
-    let (before, after) = (if start > 0 { "…" } else { "" }, if start + WIDTH < length { "…" } else { "" });
+    let before = if start > 0 { "…" } else { "" };
+    let after = if start + WIDTH < length { "…" } else { "" };
     format!("{before}{part}{after}")
 }
 
@@ -148,18 +152,21 @@ fn cut(text: &str, same: usize) -> String {
 fn changed_lines(old: &str, new: &str) -> Vec<String> {
     let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
     let start = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-    let (old, new) = (&old[start..], &new[start..]);
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
-    let (old, new) = (&old[..old.len() - end], &new[..new.len() - end]);
+    let old = &old[..old.len() - end];
+    let new = &new[..new.len() - end];
     // A long line is cut where it differs from the one in its place.
     let signed = |sign: &str, lines: &[&str], others: &[&str]| -> Vec<String> {
         let same = |at: usize, line: &str| others.get(at).map_or(0, |other| same_start(line, other));
         lines.iter().enumerate().map(|(at, line)| format!("{sign} {}", cut(line, same(at, line)))).collect()
     };
-    let (old, new) = (signed("-", old, new), signed("+", new, old));
-    let mut lines: Vec<String> = old.iter().take(LINES / 2).cloned().collect();
-    lines.extend(new.iter().take(LINES - lines.len()).cloned());
-    match old.len() + new.len() - lines.len() {
+    let removed = signed("-", old, new);
+    let added = signed("+", new, old);
+    let mut lines: Vec<String> = removed.iter().take(LINES / 2).cloned().collect();
+    lines.extend(added.iter().take(LINES - lines.len()).cloned());
+    match removed.len() + added.len() - lines.len() {
         0 => {}
         more => lines.push(format!("… and {more} more")),
     }
@@ -173,25 +180,25 @@ mod tests {
     use super::*;
     use crate::state::sample::{name, service};
 
-    fn told(change: impl FnOnce(&mut Service)) -> [String; 2] {
+    fn old_and_new(change: impl FnOnce(&mut Service)) -> [String; 2] {
         let (old, mut new) = (service("a", 2), service("a", 2));
         change(&mut new);
-        let told = |old, new| fields(old, new).iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        [told(&old, &new), told(&new, &old)]
+        let old_and_new = |old, new| fields(old, new).iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        [old_and_new(&old, &new), old_and_new(&new, &old)]
     }
 
     #[test]
     fn tells_old_and_new_values_by_entry() {
-        assert_eq!(told(|_| {}), ["", ""]);
-        assert_eq!(told(|service| service.replicas = 3)[0], "replicas 2 → 3");
-        assert_eq!(told(|service| service.unit = crate::state::sample::unit("b"))[0], "run serve a → serve b");
-        let env = told(|service| drop(service.unit.env.insert("LOG_LEVEL".into(), "debug".into())));
+        assert_eq!(old_and_new(|_| {}), ["", ""]);
+        assert_eq!(old_and_new(|service| service.replicas = 3)[0], "replicas 2 → 3");
+        assert_eq!(old_and_new(|service| service.unit = crate::state::sample::unit("b"))[0], "run serve a → serve b");
+        let env = old_and_new(|service| drop(service.unit.env.insert("LOG_LEVEL".into(), "debug".into())));
         assert_eq!(env, ["+ env.LOG_LEVEL debug", "- env.LOG_LEVEL debug"]);
-        let after = told(|service| service.after.push(Dependency::Service(name("db"))));
+        let after = old_and_new(|service| service.after.push(Dependency::Service(name("db"))));
         assert_eq!(after[0], "+ after db");
-        let spread = told(|service| service.rules.spread.push(Spread::over("zone")));
+        let spread = old_and_new(|service| service.rules.spread.push(Spread::over("zone")));
         assert_eq!(spread[0], "+ spread label zone");
-        let secret = told(|service| service.unit.secrets.extend([(name("password"), SecretVersion::new(4))]));
+        let secret = old_and_new(|service| service.unit.secrets.extend([(name("password"), SecretVersion::new(4))]));
         assert_eq!(secret[0], "+ secrets.password version 4");
     }
 

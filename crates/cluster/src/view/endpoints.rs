@@ -22,7 +22,8 @@ pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> E
     });
     let endpoint = |(index, assignment): (u32, &Assignment)| {
         let record = state.nodes.get(&assignment.node)?;
-        let (node, address) = (assignment.node.clone(), record.address.clone());
+        let node = assignment.node.clone();
+        let address = record.address.clone();
         let unit = state.services.get(service).and_then(|record| record.units.get(&assignment.revision));
         let protocols = unit.map(|planned| planned.unit.port_protocols()).unwrap_or_default();
         Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols })
@@ -93,14 +94,14 @@ mod tests {
         }
         let mut seen = Observations::new(time(0));
         assert_eq!(indexes(&sample, &seen), [0, 1, 2], "a new leader takes nothing away");
-        let mut said =
+        let mut message =
             vec![report("web/0", "a", ReplicaState::Healthy, 0), report("web/1", "a", ReplicaState::Failed, 0)];
-        seen.heartbeat(&name("n1"), heartbeat(said.clone()), time(1));
+        seen.heartbeat(&name("n1"), heartbeat(message.clone()), time(1));
         assert_eq!(indexes(&sample, &seen), [0, 2]);
         sample.done(Command::Lease { at: time(0), node: name("n2"), lost: true, reason: String::new() });
         assert_eq!(indexes(&sample, &seen), [0]);
-        said[0] = report("web/0", "b", ReplicaState::Healthy, 0);
-        seen.heartbeat(&name("n1"), heartbeat(said), time(2));
+        message[0] = report("web/0", "b", ReplicaState::Healthy, 0);
+        seen.heartbeat(&name("n1"), heartbeat(message), time(2));
         assert_eq!(indexes(&sample, &seen), [0_u32; 0], "what is of another revision is about to go");
     }
 
@@ -110,10 +111,10 @@ mod tests {
         sample.place("web/0", "n1");
         let seen = Observations::new(time(0));
         let known = BTreeMap::from([(name("web"), None), (name("gone"), None)]);
-        let told = changed_endpoints(&sample.state, &seen, &known);
-        assert_eq!(told["web"].endpoints.len(), 1);
-        assert!(told["gone"].endpoints.is_empty());
-        let known = told.into_iter().map(|(service, endpoints)| (service, Some(endpoints.revision))).collect();
+        let reported = changed_endpoints(&sample.state, &seen, &known);
+        assert_eq!(reported["web"].endpoints.len(), 1);
+        assert!(reported["gone"].endpoints.is_empty());
+        let known = reported.into_iter().map(|(service, endpoints)| (service, Some(endpoints.revision))).collect();
         assert!(changed_endpoints(&sample.state, &seen, &known).is_empty());
     }
 }

@@ -3,7 +3,7 @@ use icefield_placement::Explanation;
 use icefield_spec::ServiceName;
 
 use crate::State;
-use crate::reconcile::{Joining, engine};
+use crate::reconcile::{UnjoinedNodes, engine};
 
 /// Explains why each replica of `service` is where it is; `None` if no such service is declared.
 pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanation> {
@@ -13,7 +13,7 @@ pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanatio
         let node = explanation.assignment.as_ref().and_then(|assignment| state.nodes.get(&assignment.node));
         ExplainedReplica { decided, lost: node.is_some_and(|record| record.lost), explanation }
     };
-    let replicas = engine(state, Joining::Absent).explain_service(service).into_iter().map(replica).collect();
+    let replicas = engine(state, UnjoinedNodes::Absent).explain_service(service).into_iter().map(replica).collect();
     Some(ServiceExplanation { schema: SCHEMA, service: service.clone(), replicas, stale: None })
 }
 
@@ -41,7 +41,7 @@ mod tests {
         for (text, node) in [("web/0", "n1"), ("web/1", "n1"), ("web/3", "n2"), ("api/1", "n3")] {
             sample.place(text, node);
         }
-        let mut engine = engine(&sample.state, Joining::Absent);
+        let mut engine = engine(&sample.state, UnjoinedNodes::Absent);
         let all = engine.explain_service(&name("web"));
         assert_eq!(all.len(), 5);
         for explained in all {

@@ -59,7 +59,7 @@ pub fn unseen_node(name: &Name) -> NodeStatus {
 
 fn declared_node(state: &State, seen: &Observations, declared: &FleetNode<'_>) -> NodeStatus {
     let record = state.nodes.get(&declared.name);
-    let standing = match record {
+    let progress = match record {
         None => NodeState::Joining,
         Some(record) if record.removed => NodeState::Joining,
         Some(record) if record.lost => NodeState::Lost,
@@ -69,7 +69,7 @@ fn declared_node(state: &State, seen: &Observations, declared: &FleetNode<'_>) -
         Some(_) => NodeState::Ready,
     };
     let node = NodeStatus {
-        state: standing,
+        state: progress,
         labels: declared.labels(),
         address: declared.address.map(str::to_owned),
         cpu: declared.machine.cpu,
@@ -95,7 +95,8 @@ fn undeclared_node(state: &State, seen: &Observations, name: &Name, record: &Nod
 
 /// Adds what the state and the heartbeats know of the node beyond its declaration.
 fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mut node: NodeStatus) -> NodeStatus {
-    let (mut cpu, mut memory) = (0_u64, 0_u64);
+    let mut cpu = 0_u64;
+    let mut memory = 0_u64;
     for (replica, assignment) in state.placed.on_node(node.name.as_str()) {
         node.replicas += 1;
         let service = state.services.get(&replica.service);

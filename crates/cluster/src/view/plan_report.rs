@@ -7,7 +7,7 @@ use icefield_spec::{ResolvedSpec, Timestamp};
 use super::declaration::{change, changes};
 use super::volume_changes::volume_changes;
 use crate::State;
-use crate::reconcile::{Joining, place_offline, solve};
+use crate::reconcile::{UnjoinedNodes, place_offline, solve};
 
 /// Returns what applying `spec` changes, as of when all its rollouts are done.
 ///
@@ -21,9 +21,9 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     for record in next.services.values_mut() {
         record.rollout.end(RolloutState::Done, Timestamp::EPOCH);
     }
-    let mut solution = solve(&next, Joining::Absent);
+    let mut solution = solve(&next, UnjoinedNodes::Absent);
     if !solution.unplaced.is_empty() && spec.fleet().any(|node| !next.nodes.contains_key(&node.name)) {
-        solution = solve(&next, Joining::Expected);
+        solution = solve(&next, UnjoinedNodes::Expected);
     }
     let mut placement = next.placed.placement().clone();
     follow(&mut placement, &solution.changes);

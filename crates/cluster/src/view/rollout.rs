@@ -4,12 +4,12 @@ use icefield_spec::ServiceName;
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{Wanted, waits_for};
+use crate::reconcile::{DesiredReplicas, waits_for};
 use crate::state::ServiceRecord;
 
 /// Returns the status of the last rollout of `service`; `None` if there is no such service.
 pub fn rollout_status(state: &State, seen: &Observations, service: &ServiceName) -> Option<RolloutStatus> {
-    Some(status_of(state, seen, &Wanted::new(state), service, state.services.get(service)?))
+    Some(status_of(state, seen, &DesiredReplicas::new(state), service, state.services.get(service)?))
 }
 
 /// Returns the last rollouts of `service`, newest first; `None` if there is no such service.
@@ -23,7 +23,7 @@ pub fn rollout_history(state: &State, service: &ServiceName) -> Option<RolloutHi
 pub(super) fn status_of(
     state: &State,
     seen: &Observations,
-    wanted: &Wanted,
+    wanted: &DesiredReplicas,
     name: &ServiceName,
     record: &ServiceRecord,
 ) -> RolloutStatus {

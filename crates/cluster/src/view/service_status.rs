@@ -8,14 +8,14 @@ use super::rollout::status_of;
 use crate::State;
 use crate::count::count;
 use crate::observe::Observations;
-use crate::reconcile::Wanted;
+use crate::reconcile::DesiredReplicas;
 use crate::state::ServiceRecord;
 
 /// Returns one service's status; `None` if there is neither a service nor a leftover replica of that name.
 pub(super) fn service_status(
     state: &State,
     seen: &Observations,
-    wanted: &Wanted,
+    wanted: &DesiredReplicas,
     name: &ServiceName,
     leftovers: &[(&Name, &ReplicaReport)],
 ) -> Option<ServiceStatus> {

@@ -10,7 +10,7 @@ use super::node_status::nodes;
 use super::service_status::service_status;
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::Wanted;
+use crate::reconcile::DesiredReplicas;
 use crate::state::Rebalance;
 
 /// The servers, as the answering server knows them.
@@ -38,7 +38,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
     let leftovers = leftovers(state, seen);
     let left = leftovers.keys().copied().filter(|name| !state.jobs.contains_key(*name));
     let names: BTreeSet<&ServiceName> = state.services.keys().chain(left).collect();
-    let wanted = Wanted::new(state);
+    let wanted = DesiredReplicas::new(state);
     let service = |name: &ServiceName| {
         let leftovers = leftovers.get(name).map_or(&[][..], Vec::as_slice);
         service_status(state, seen, &wanted, name, leftovers)

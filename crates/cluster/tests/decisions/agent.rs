@@ -32,9 +32,9 @@ pub(crate) struct Agent {
     /// The time of its last message.
     spoke: u64,
     /// The message that is under way, and the time when it was sent.
-    said: Option<(u64, Said)>,
+    message: Option<(u64, Said)>,
     /// The last full report; `known` is true if the leader has it.
-    told: Option<Heartbeat>,
+    reported: Option<Heartbeat>,
     known: bool,
     reports: u64,
     /// The time until which it may run its singletons.
@@ -63,7 +63,7 @@ impl Agent {
     /// Restarts the agent. Its processes run on.
     pub(crate) fn restart(&mut self) {
         self.started += 1;
-        (self.said, self.told, self.known, self.fence) = (None, None, false, 0);
+        (self.message, self.reported, self.known, self.fence) = (None, None, false, 0);
     }
 
     /// Advances the node to `now`: processes go on, and their supervisors kill singletons whose time is over.
@@ -83,25 +83,25 @@ impl Agent {
     /// Sends a message every `every` milliseconds. Returns the message that arrives now, with the time when it was sent.
     pub(crate) fn speak(&mut self, every: u64, now: u64) -> Option<(u64, Said)> {
         if !self.connected {
-            self.said = None;
+            self.message = None;
             return None;
         }
-        if now >= self.paused && self.said.is_none() && now - self.spoke >= every {
+        if now >= self.paused && self.message.is_none() && now - self.spoke >= every {
             self.spoke = now;
-            self.said = Some((now, self.say(now)));
+            self.message = Some((now, self.say(now)));
         }
-        self.said.take_if(|(sent, _)| now >= *sent + self.delay)
+        self.message.take_if(|(sent, _)| now >= *sent + self.delay)
     }
 
     fn say(&mut self, now: u64) -> Said {
         let heartbeat = self.heartbeat(now);
-        let same = self.told.as_ref().is_some_and(|told| is_same(told, &heartbeat));
+        let same = self.reported.as_ref().is_some_and(|reported| is_same(reported, &heartbeat));
         if same && self.known {
             return Said::Alive(Alive { started: Timestamp::from_millis(self.started), number: self.reports });
         }
         self.reports += u64::from(!same);
         let heartbeat = Heartbeat { number: self.reports, ..heartbeat };
-        self.told = Some(heartbeat.clone());
+        self.reported = Some(heartbeat.clone());
         Said::All(Box::new(heartbeat))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{Capacity, EventKind, NodeAction, RolloutAction, StateVersion};
-use icefield_cluster::state::{Expected, Fingerprint, Proposal, RebalanceStep, Request, RolloutStep};
+use icefield_cluster::state::{ExpectedState, Fingerprint, Proposal, RebalanceStep, Request, RolloutStep};
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_plan::GenerationNumber;
@@ -72,7 +72,7 @@ fn command() -> impl Strategy<Value = Command> {
             if let Some(web) = spec.services.get_mut("web") {
                 (web.update.kind, web.update.max_surge) = (kind, 2);
             }
-            let expect = expect.map(|(spec, basis)| Expected { spec, basis: basis.map(StateVersion::new) });
+            let expect = expect.map(|(spec, basis)| ExpectedState { spec, basis: basis.map(StateVersion::new) });
             Command::Apply { at: at(1), spec: Box::new(spec), expect }
         },
     );

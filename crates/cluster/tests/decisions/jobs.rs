@@ -230,6 +230,6 @@ fn a_run_that_still_goes_lets_the_next_one_be_skipped_and_says_so() {
     let mut world = world(&spec);
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!((run.outcome, run.attempts.len()), (Some(RunOutcome::Failed), 1));
-    let said = "job move: a run that was due is skipped: run 1 is still under way".to_owned();
-    assert!(world.messages().contains(&said), "{:#?}", world.messages());
+    let output = "job move: a run that was due is skipped: run 1 is still under way".to_owned();
+    assert!(world.messages().contains(&output), "{:#?}", world.messages());
 }

@@ -35,9 +35,9 @@ fn start(world: &mut World, to: &[(&str, &str)]) {
 fn end(world: &mut World) -> String {
     world.until(60_000, |world| world.state.rebalance.is_none());
     let messages = world.messages().into_iter().rev();
-    let told = messages.filter_map(|message| message.strip_prefix("rebalance: ").map(str::to_owned)).next();
+    let reported = messages.filter_map(|message| message.strip_prefix("rebalance: ").map(str::to_owned)).next();
     world.until(20_000, World::is_settled);
-    told.unwrap()
+    reported.unwrap()
 }
 
 /// Returns a cluster of three nodes whose replicas are all on two of them.
@@ -90,8 +90,8 @@ fn full_nodes_swap_at_once_or_not_at_all() {
     // Both replicas of the same service would be unavailable at once.
     let (one, other) = (on(&world, "web", "n1"), on(&world, "web", "n2"));
     start(&mut world, &[(&one, "n2"), (&other, "n1")]);
-    let told = end(&mut world);
-    assert_eq!(told, "ended with 2 of 2 moves undone: there is no room to move them one after the other");
+    let reported = end(&mut world);
+    assert_eq!(reported, "ended with 2 of 2 moves undone: there is no room to move them one after the other");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_node_that_is_lost_on_the_way_is_not_moved_to() {
     start(&mut world, &TO_N3);
     world.run(300);
     world.agents.get_mut("n3").unwrap().lose_power();
-    let told = end(&mut world);
-    assert!(told.starts_with("ended with 2 of 3 moves undone"), "{told}");
+    let reported = end(&mut world);
+    assert!(reported.starts_with("ended with 2 of 3 moves undone"), "{reported}");
     assert!(TO_N3.iter().all(|(replica, node)| world.node_of(replica) != Some(name(node))));
 }

@@ -72,8 +72,8 @@ fn it_moves_by_stopping_first() {
     let first = holder(&world);
     world.propose(Command::Node { at: world.time(), node: name(&first), action: NodeAction::Drain });
     world.until(10_000, |world| world.is_settled() && holder_is_not(world, &first));
-    let said = format!("one/0: given up by {first}: it has stopped it");
-    assert!(world.messages().contains(&said), "{:#?}", world.messages());
+    let output = format!("one/0: given up by {first}: it has stopped it");
+    assert!(world.messages().contains(&output), "{:#?}", world.messages());
 }
 
 #[test]

@@ -49,8 +49,8 @@ fn it_starts_anew_elsewhere_once_its_node_is_declared_no_more() {
     world.apply(&without);
     world.until(20_000, World::is_settled);
     assert!(world.node_of("web/1").is_some_and(|node| node != home));
-    let told = format!("web/1: its volumes no longer tie it to {home}: {home} is no longer declared");
-    assert!(world.messages().contains(&told), "{:#?}", world.messages());
+    let reported = format!("web/1: its volumes no longer tie it to {home}: {home} is no longer declared");
+    assert!(world.messages().contains(&reported), "{:#?}", world.messages());
 }
 
 /// Returns a spec with one database whose volume is reached over the network.

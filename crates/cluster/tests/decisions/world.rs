@@ -134,11 +134,11 @@ impl World {
         let mut commands = Vec::new();
         for (node, agent) in self.agents.iter_mut().filter(|(_, agent)| agent.powered) {
             agent.pass(self.now);
-            let Some((sent, said)) = agent.speak(self.config.heartbeat.get(), self.now) else { continue };
+            let Some((sent, output)) = agent.speak(self.config.heartbeat.get(), self.now) else { continue };
             if is_removed(&self.state, node, Timestamp::from_millis(agent.started)) {
                 continue;
             }
-            let known = match said {
+            let known = match output {
                 Said::Alive(alive) => self.seen.alive(node, &alive, now),
                 Said::All(heartbeat) => {
                     commands.extend(registration(&self.state, node, &heartbeat, now));

@@ -39,7 +39,7 @@ pub(crate) struct BuildArgs {
 
 /// The result as JSON.
 #[derive(Debug, Serialize)]
-struct Report<'a> {
+struct BuildJson<'a> {
     schema: u32,
     /// The number of results that were evaluated and built now.
     evaluated: usize,
@@ -63,12 +63,15 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, Co
     }
     let evaluated = built.len() - known;
     if arguments.json.json {
-        output::json(&Report { schema: 1, evaluated, known, built: &built, spec: &spec })?;
+        output::json(&BuildJson { schema: 1, evaluated, known, built: &built, spec: &spec })?;
         return Ok(0);
     }
     for one in &built {
-        let (kind, name, path) = (one.kind.name(), &one.name, &one.path);
-        let (paths, size) = (count(one.closure.paths.len() as u64, "path"), size(one.closure.size()));
+        let kind = one.kind.name();
+        let name = &one.name;
+        let path = &one.path;
+        let paths = count(one.closure.paths.len() as u64, "path");
+        let size = size(one.closure.size());
         output::line(&format!("{kind} {name} ({}): {path}, {paths} with {size}", one.system))?;
     }
     let done = style("✓").green();

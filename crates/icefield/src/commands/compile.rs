@@ -59,7 +59,9 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
         let workers: Vec<_> = plans
             .chunks(share)
             .map(|plans| {
-                let (emitter, folder, is_new) = (&emitter, artefacts.folder(), artefacts.is_new());
+                let emitter = &emitter;
+                let folder = artefacts.folder();
+                let is_new = artefacts.is_new();
                 scope.spawn(move || {
                     let mut paths = Vec::new();
                     for plan in plans {

@@ -53,7 +53,7 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
         return Err(CommandError::new("not drained"));
     }
     let status = node::ask(client, node, NodeAction::Drain).await?;
-    node::tell(&status)?;
+    node::print_state(&status)?;
     if !wait || status.state == NodeState::Undeclared {
         return Ok(0);
     }
@@ -71,7 +71,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
     /// The shortest pause between two requests.
     const MIN_PAUSE: Duration = Duration::from_millis(250);
     let start = Instant::now();
-    let mut told = Vec::new();
+    let mut printed = Vec::new();
     loop {
         let asked = Instant::now();
         match client.drain_report(node).await {
@@ -81,10 +81,10 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
             }
             Ok(report) => {
                 let left = render::drain_left(&report);
-                for line in left.iter().filter(|line| !told.contains(*line)) {
+                for line in left.iter().filter(|line| !printed.contains(*line)) {
                     output::line(line)?;
                 }
-                told = left;
+                printed = left;
             }
             // An election or the restart of a server is over in a moment.
             Err(error) if error.is_passing() => {}
@@ -98,7 +98,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
                 "`icefield node drain {node} --wait` follows it again, `icefield node uncordon {node}` ends it"
             );
             let error = CommandError::new(message).code(apply::UNFINISHED).hint(hint);
-            return Err(told.into_iter().fold(error, CommandError::cause));
+            return Err(printed.into_iter().fold(error, CommandError::cause));
         }
         // The larger the fleet, the more work the answer is for the leader. It is asked less often then.
         tokio::time::sleep((asked.elapsed() * 10).max(MIN_PAUSE).min(left)).await;

@@ -66,7 +66,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
             connect::warn_if_stale(answer.stale.as_ref());
         }
         // Earlier lines stay on the screen, so the columns can only become wider.
-        let (mut width, mut dated) = (16, false);
+        let mut width = 16;
+        let mut dated = false;
         loop {
             dated |= answer.events.iter().any(|event| !render::is_of_day(event.at, start));
             width = answer.events.iter().map(|event| event.subject.chars().count()).fold(width, usize::max);

@@ -75,7 +75,8 @@ async fn poll(
 ) -> Result<u8, CommandError> {
     let start = Instant::now();
     let mut live = LiveText::new(Term::stdout());
-    let (mut statuses, mut last) = (StatusFollower::new(client), String::new());
+    let mut statuses = StatusFollower::new(client);
+    let mut last = String::new();
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {

@@ -54,8 +54,12 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let mut failures = BTreeMap::new();
     for (name, answer) in evaluate(&nix, &flake, &names) {
         match answer {
-            Ok(configuration) => drop(configurations.insert(name, configuration)),
-            Err(error) => drop(failures.insert(name, error)),
+            Ok(configuration) => {
+                configurations.insert(name, configuration);
+            }
+            Err(error) => {
+                failures.insert(name, error);
+            }
         }
     }
     let found = configurations.len();

@@ -96,7 +96,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
 async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -> Result<u8, CommandError> {
     const MAX_WAIT: Duration = Duration::from_secs(5);
     let start = std::time::Instant::now();
-    let (mut statuses, mut told) = (StatusFollower::new(client), None);
+    let mut statuses = StatusFollower::new(client);
+    let mut printed = None;
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
@@ -116,9 +117,9 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
             (None, Some((index, node))) => format!("{job}/{index} runs on {node}"),
             (None, None) => format!("run {run} is being placed"),
         };
-        if told.as_ref() != Some(&line) {
+        if printed.as_ref() != Some(&line) {
             output::line(&line)?;
-            told = Some(line);
+            printed = Some(line);
         }
     }
 }

@@ -52,7 +52,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
                 let token = JoinToken::generate(authority);
                 let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
                 let role = if *as_server { JoinRole::Server } else { JoinRole::Node };
-                let (id, hash, name, valid) = (token.id(), token.hash(), node.clone(), *valid);
+                let id = token.id();
+                let hash = token.hash();
+                let name = node.clone();
+                let valid = *valid;
                 client.create_join_token(&JoinTokenRequest { id, hash, role, name, valid }).await?;
                 output::line(&token.reveal())?;
             }

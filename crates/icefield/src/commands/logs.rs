@@ -232,7 +232,8 @@ impl LogsReader<'_> {
             grep: grep.as_ref().map(ToString::to_string),
             node: None,
         };
-        let (client, service) = (&self.client, &self.service);
+        let client = &self.client;
+        let service = &self.service;
         let opening = places.iter().map(|place| {
             let node = place.node.clone().filter(|_| place.has_ended);
             let request = LogRequest { node, ..request.clone() };

@@ -120,7 +120,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
         NodeAction::Rollback => {
             output::line(&format!("node {node} goes back; `icefield node history {node}` shows what became of it"))?
         }
-        _ => tell(&status)?,
+        _ => print_state(&status)?,
     }
     Ok(0)
 }
@@ -142,7 +142,7 @@ async fn agree_to_lose_data(client: &Client, node: &Name) -> Result<(), CommandE
 }
 
 /// Prints a node's state after a command has changed it.
-pub(super) fn tell(status: &NodeStatus) -> Result<(), CommandError> {
+pub(super) fn print_state(status: &NodeStatus) -> Result<(), CommandError> {
     let node = &status.name;
     output::line(&match status.state {
         NodeState::Undeclared => {

@@ -89,14 +89,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
                 };
                 let tokens = client.create_token(&request).await?;
                 output::line(&token.reveal())?;
-                tell_end(&tokens, name, token.id());
+                print_expiry(&tokens, name, token.id());
             }
             TokenCommand::Rotate { name, overlap, valid } => {
                 let (token, proof) = new_token(&client).await?;
                 let request = UserTokenRotation { token: proof, overlap: *overlap, valid: Some(*valid) };
                 let tokens = client.rotate_token(name, &request).await?;
                 output::line(&token.reveal())?;
-                tell_end(&tokens, name, token.id());
+                print_expiry(&tokens, name, token.id());
             }
             TokenCommand::List { json } => {
                 let tokens = client.tokens().await?;
@@ -118,7 +118,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
 }
 
 /// Says on standard error when a new token ends: standard output has only the token.
-fn tell_end(tokens: &UserTokens, name: &Name, id: TokenId) {
+fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
     let secrets = tokens.tokens.iter().filter(|status| status.name == *name).flat_map(|status| &status.secrets);
     let ends = secrets.into_iter().find_map(|(known, ends)| (*known == id).then_some(*ends)?);
     if let Some(ends) = ends {

@@ -7,7 +7,7 @@ use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::commands::apply;
 use crate::commands::naming::full_name;
-use crate::commands::reach::volumes::{self, ExportArgs, ImportArgs};
+use crate::commands::reach::volumes::{self, ExportArgs, VolumeImportArgs};
 use crate::commands::volume_move::{self, MoveArgs};
 use crate::{connect, output, render};
 
@@ -47,7 +47,7 @@ enum VolumeCommand {
     /// Replaces the volumes of a replica by those of a tar archive
     ///
     /// The replica is stopped for a moment when everything has arrived. If anything fails, it keeps its data.
-    Import(ImportArgs),
+    Import(VolumeImportArgs),
     /// Lets a replica start on another node, with empty volumes
     ///
     /// For a node that is lost or drained, if the replica need not wait for its data. The data stays there until it is removed.

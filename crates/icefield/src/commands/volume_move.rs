@@ -91,7 +91,8 @@ fn describe(owner: &VolumeOwner, node: &Name, preview: &VolumeMovePreview) -> St
 
 /// Shows the progress of a move until it is over.
 async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError> {
-    let (mut live, mut first) = (LiveText::new(Term::stderr()), None);
+    let mut live = LiveText::new(Term::stderr());
+    let mut first = None;
     loop {
         let volumes = match client.volumes().await {
             Err(error) if error.is_passing() => {

@@ -28,7 +28,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &WatchArgs) -> Result<u8, Co
     let client = connect::require_to_read(cluster, arguments.stale)?;
     connect::runtime()?.block_on(async {
         let mut live = LiveText::new(Term::stdout());
-        let (mut seen, mut shown) = (None, String::new());
+        let mut seen = None;
+        let mut shown = String::new();
         let mut outage = Outage::default();
         loop {
             let status = match client.status(seen, MAX_WAIT).await {

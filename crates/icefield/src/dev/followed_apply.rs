@@ -19,18 +19,18 @@ pub(super) struct FollowedApply {
     /// True if a status with this revision was seen. A status from before that is older than the apply.
     is_in_force: bool,
     /// The progress that was told last.
-    told: Option<Progress>,
+    printed: Option<Progress>,
 }
 
 impl FollowedApply {
     /// Follows the apply that has put `revision` in force and began at `start`.
     pub(super) fn new(revision: Revision, start: Instant) -> Self {
-        Self { revision, start, is_in_force: false, told: None }
+        Self { revision, start, is_in_force: false, printed: None }
     }
 
     /// Returns true if it is time to say that the apply still goes on.
     pub(super) fn is_overdue(&self) -> bool {
-        self.told.is_none() && self.start.elapsed() >= PATIENCE
+        self.printed.is_none() && self.start.elapsed() >= PATIENCE
     }
 
     /// Returns what to tell about the apply: how it has ended, or that it still goes on. `None` if there is nothing new.
@@ -45,17 +45,17 @@ impl FollowedApply {
             _ => return None,
         }
         let now = progress(status, &self.revision, true);
-        let is_news = match (&now, &self.told) {
+        let is_news = match (&now, &self.printed) {
             // Whatever happens after the end is not about the apply.
             (_, Some(Progress::Done { .. })) => false,
             (Progress::Waiting(_), _) => self.is_overdue(),
-            (now, told) => told.as_ref() != Some(now),
+            (now, printed) => printed.as_ref() != Some(now),
         };
         if !is_news {
             return None;
         }
         let text = text(&now, self.start.elapsed());
-        self.told = Some(now);
+        self.printed = Some(now);
         text
     }
 }

@@ -75,7 +75,8 @@ impl Registry {
         }
         let error = CommandError::new("several dev clusters are running; say which one is meant");
         Err(running.iter().fold(error, |error, cluster| {
-            let (file, data) = (cluster.file.display(), cluster.data.display());
+            let file = cluster.file.display();
+            let data = cluster.data.display();
             error.cause(format!("{file}: --server {}, or --data {data} with `dev`", cluster.urls()[0]))
         }))
     }

@@ -171,7 +171,8 @@ impl Session<'_> {
         let client = self.cluster.client();
         let files = WatchedFiles::new(evaluated.files.iter().cloned());
         wait_for_agents(&client, &nodes).await;
-        let (live, secrets) = (&mut self.live, &self.options.secrets);
+        let live = &mut self.live;
+        let secrets = &self.options.secrets;
         set_given(&client, secrets).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
         self.follow(&client, files, FollowedApply::new(applied, start)).await
@@ -195,7 +196,7 @@ impl Session<'_> {
                         if self.live.is_live() {
                             self.live.show(&render::status(&status, self.live.rows()))?;
                         }
-                        self.tell(&status, &mut latest)?;
+                        self.print_changes(&status, &mut latest)?;
                         self.start_joining(&status)?;
                     }
                 }
@@ -205,7 +206,7 @@ impl Session<'_> {
             if latest.is_overdue()
                 && let Some(status) = statuses.borrow().as_ref()
             {
-                self.tell(status, &mut latest)?;
+                self.print_changes(status, &mut latest)?;
             }
             self.write_running()?;
             if files.have_changed()
@@ -226,8 +227,9 @@ impl Session<'_> {
 
     /// Evaluates the file and builds what it needs, and shows the progress of the builds.
     async fn evaluate(&mut self) -> Result<Result<Evaluated, Mistakes>, CommandError> {
-        let (source, build) = (self.options.source.clone(), self.options.build.clone());
-        let (lines, mut said) = mpsc::unbounded_channel();
+        let source = self.options.source.clone();
+        let build = self.options.build.clone();
+        let (lines, mut build_lines) = mpsc::unbounded_channel();
         let stop = Arc::new(AtomicBool::new(false));
         // If this future is dropped, the builds end.
         let _stops = StopOnDrop(Arc::clone(&stop));
@@ -237,7 +239,7 @@ impl Session<'_> {
                 Err(mistakes) => return Ok(Err(mistakes)),
             };
             let scope = Scope { folder: source.folder(), bases: false };
-            match build.build(&mut evaluated.spec, &scope, &Lines { lines, stop }) {
+            match build.build(&mut evaluated.spec, &scope, &BuildLines { lines, stop }) {
                 Ok(Builds { watched, .. }) => evaluated.files.extend(watched),
                 Err(BuildFailure { error, watched }) => {
                     let files = [evaluated.files, watched].concat();
@@ -248,7 +250,7 @@ impl Session<'_> {
         });
         loop {
             tokio::select! {
-                Some(line) = said.recv() => self.live.note(&line)?,
+                Some(line) = build_lines.recv() => self.live.note(&line)?,
                 done = &mut work => {
                     return done.map_err(|error| CommandError::caused_by("the evaluation broke off", &error))?;
                 }
@@ -279,7 +281,8 @@ impl Session<'_> {
         };
         self.cluster.start_nodes(&nodes)?;
         wait_for_agents(client, &nodes).await;
-        let (live, secrets) = (&mut self.live, &self.options.secrets);
+        let live = &mut self.live;
+        let secrets = &self.options.secrets;
         let start = Instant::now();
         // The revision in force may differ from the one that was sent, because it includes the versions of secrets.
         let applied = match apply(client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await {
@@ -301,7 +304,7 @@ impl Session<'_> {
 
     /// Says how the latest apply has ended, or that it still goes on, if that was not said yet. Unless the status is shown all
     /// the time, it is shown with that.
-    fn tell(&mut self, status: &Status, latest: &mut FollowedApply) -> Result<(), CommandError> {
+    fn print_changes(&mut self, status: &Status, latest: &mut FollowedApply) -> Result<(), CommandError> {
         let Some(news) = latest.news(status) else { return Ok(()) };
         if !self.live.is_live() {
             self.live.show(&render::status(status, usize::MAX))?;
@@ -317,12 +320,12 @@ impl Session<'_> {
 }
 
 /// A listener that sends a line about the end of each build.
-struct Lines {
+struct BuildLines {
     lines: mpsc::UnboundedSender<String>,
     stop: Arc<AtomicBool>,
 }
 
-impl BuildListener for Lines {
+impl BuildListener for BuildLines {
     fn on_event(&self, target: &Target, event: Event<'_>) {
         if let Some(line) = end_line(target, &event) {
             // If the receiver is gone, the builds are being ended.

@@ -155,7 +155,8 @@ fn listening_ports() -> BTreeSet<u16> {
         let text = fs::read_to_string(table).unwrap_or_default();
         for line in text.lines().skip(1) {
             let mut fields = line.split_whitespace();
-            let (local, state) = (fields.nth(1), fields.nth(1));
+            let local = fields.nth(1);
+            let state = fields.nth(1);
             if let (Some((_, port)), Some(LISTEN)) = (local.and_then(|local| local.rsplit_once(':')), state)
                 && let Ok(port) = u16::from_str_radix(port, 16)
             {

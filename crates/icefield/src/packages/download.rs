@@ -80,7 +80,8 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
         let answer = timeout(PAUSE, http.client().get(url).send()).await.map_err(|_| late())?;
         let mut answer =
             answer.and_then(|answer| answer.error_for_status()).map_err(|error| failed(&error.without_url()))?;
-        let (mut file, mut size) = (io::BufWriter::new(File::create_new(to)?), 0);
+        let mut file = io::BufWriter::new(File::create_new(to)?);
+        let mut size = 0;
         while let Some(piece) =
             timeout(PAUSE, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
         {

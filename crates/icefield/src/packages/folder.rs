@@ -23,7 +23,7 @@ pub(super) fn pack(
     let failed = |error: &dyn std::error::Error| {
         CommandError::caused_by(format!("the files in {} cannot be packed", folder.display()), error)
     };
-    let selection = Selection::new(exclude)?;
+    let selection = FileSelection::new(exclude)?;
     let top = std::fs::canonicalize(&folder).map_err(|error| failed(&error))?;
     let mut is_wanted = |entry: &Path| {
         let wanted = entry.strip_prefix(&top).is_ok_and(|below| selection.has(below));
@@ -38,16 +38,17 @@ pub(super) fn pack(
 }
 
 /// The files of a folder that are packed.
-struct Selection {
+struct FileSelection {
     /// The names that are left out at any depth.
     names: Vec<Pattern>,
     /// The paths that are left out.
     paths: Vec<Pattern>,
 }
 
-impl Selection {
+impl FileSelection {
     fn new(exclude: &[String]) -> Result<Self, CommandError> {
-        let (mut names, mut paths) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut paths = Vec::new();
         for text in LEFT_OUT.into_iter().chain(exclude.iter().map(String::as_str)) {
             let whole = text.trim_end_matches('/');
             let pattern = Pattern::new(whole.trim_start_matches('/')).map_err(|error| {
@@ -75,7 +76,7 @@ mod tests {
     #[test]
     fn names_are_left_out_at_any_depth_and_paths_in_one_place() {
         let exclude = [".venv", "*.log", "docs/*.pdf", "/build/"].map(str::to_owned);
-        let selection = Selection::new(&exclude).unwrap();
+        let selection = FileSelection::new(&exclude).unwrap();
         for (path, wanted) in [
             ("app.py", true),
             ("icefield.star", false),
@@ -90,6 +91,6 @@ mod tests {
         ] {
             assert_eq!(selection.has(Path::new(path)), wanted, "{path}");
         }
-        assert!(Selection::new(&["a[".to_owned()]).is_err());
+        assert!(FileSelection::new(&["a[".to_owned()]).is_err());
     }
 }

@@ -35,8 +35,8 @@ impl From<SendError> for CommandError {
     }
 }
 
-/// Sends the packages of `spec` that were packed here, unless the cluster has them. `tell` receives a line for each that is sent.
-pub(crate) async fn send(client: &Client, spec: &Spec, mut tell: impl FnMut(&str)) -> Result<(), SendError> {
+/// Sends the packages of `spec` that were packed here, unless the cluster has them. `report` receives a line for each that is sent.
+pub(crate) async fn send(client: &Client, spec: &Spec, mut report: impl FnMut(&str)) -> Result<(), SendError> {
     for path in packages_of(spec) {
         let packages = open().map_err(SendError::Other)?;
         let name = path.base_name();
@@ -46,7 +46,7 @@ pub(crate) async fn send(client: &Client, spec: &Spec, mut tell: impl FnMut(&str
         let parsed = name.parse().map_err(|error| unreadable(io::Error::other(error)))?;
         // Without it, the package was sent before, maybe by somebody else. If not, the servers say so.
         if let Some((file, size)) = packages.open_nar(&parsed).map_err(unreadable)? {
-            send_one(client, path, (&file, size), &mut tell).await?;
+            send_one(client, path, (&file, size), &mut report).await?;
         }
     }
     Ok(())
@@ -56,9 +56,11 @@ async fn send_one(
     client: &Client,
     path: &StorePath,
     (file, size): (&File, u64),
-    tell: &mut impl FnMut(&str),
+    report: &mut impl FnMut(&str),
 ) -> Result<(), SendError> {
-    let (mut at, mut part, mut complete) = (0, Bytes::new(), None);
+    let mut at = 0;
+    let mut part = Bytes::new();
+    let mut complete = None;
     loop {
         let progress = client.send_package(path.base_name(), size, at, part).await.map_err(SendError::Client)?;
         if progress.stored {
@@ -66,7 +68,7 @@ async fn send_one(
         }
         if progress.received < size {
             if at == 0 {
-                tell(&format!("sending {} with {} MiB …", path.short(), size.div_ceil(1 << 20)));
+                report(&format!("sending {} with {} MiB …", path.short(), size.div_ceil(1 << 20)));
             }
             at = progress.received;
             part = read(file, at, size).map_err(|error| SendError::Other(error.into()))?;

@@ -78,7 +78,8 @@ fn activation(before: &PlannedSystem, after: &PlannedSystem) -> Vec<String> {
 
 /// Returns a line for each package that differs between two closures. A package is the name of a path without its hash.
 fn packages(before: &BTreeMap<String, u64>, after: &BTreeMap<String, u64>) -> Vec<String> {
-    let (old, new) = (by_name(before, after), by_name(after, before));
+    let old = by_name(before, after);
+    let new = by_name(after, before);
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let size = |parts: &BTreeMap<String, u64>| amount(Bytes::new(parts.values().sum()));
     let versions = |parts: &BTreeMap<String, u64>| {

@@ -44,10 +44,10 @@ fn log_sink(trouble: &LogSinkTrouble) -> Vec<String> {
 }
 
 /// Returns a summary of a node: its troubles, its own messages, the progress of its NixOS system, and its drift. Messages about
-/// limits are left out if they are `told` for all nodes together.
-fn note(node: &NodeStatus, own: &[&TroubleKind], told: bool) -> String {
+/// limits are left out if they are `shown_elsewhere`, for all nodes together.
+fn note(node: &NodeStatus, own: &[&TroubleKind], shown_elsewhere: bool) -> String {
     let mut parts = troubles::notes(own);
-    parts.extend(messages(node).filter(|message| !told || !is_about_limits(message)).map(str::to_owned));
+    parts.extend(messages(node).filter(|message| !shown_elsewhere || !is_about_limits(message)).map(str::to_owned));
     parts.extend(node.log_sinks.iter().flat_map(log_sink));
     if let Some(system) = &node.system {
         let state = system.state;

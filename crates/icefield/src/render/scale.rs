@@ -6,7 +6,8 @@ use crate::render::event::time;
 
 /// Returns the number that a service was scaled to and by whom, and the number in the file.
 pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {
-    let (replicas, who) = (count(scale.replicas.into(), "replica"), who(scale));
+    let replicas = count(scale.replicas.into(), "replica");
+    let who = who(scale);
     let declared = scale.declared;
     format!(
         "{service}: {replicas}, scaled{who}; the file says {declared} (`icefield scale {service} --reset` goes back to it)"

@@ -93,7 +93,8 @@ impl Top {
 
     /// Returns a line for each service and for each node.
     pub(crate) fn sums(&self, known: &[NodeStatus]) -> String {
-        let (mut services, mut nodes) = (BTreeMap::<&ServiceName, Sum>::new(), BTreeMap::<&Name, Sum>::new());
+        let mut services = BTreeMap::<&ServiceName, Sum>::new();
+        let mut nodes = BTreeMap::<&Name, Sum>::new();
         for replica in &self.replicas {
             for sum in [services.entry(&replica.service).or_default(), nodes.entry(&replica.node).or_default()] {
                 sum.replicas += 1;

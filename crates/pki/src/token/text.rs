@@ -51,7 +51,9 @@ fn parts(word: &str, rest: &str) -> Option<Parts> {
         return None;
     }
     let mut parts = rest.split('.');
-    let (id, secret, authority) = (decode(parts.next()?)?, decode(parts.next()?)?, decode(parts.next()?)?);
+    let id = decode(parts.next()?)?;
+    let secret = decode(parts.next()?)?;
+    let authority = decode(parts.next()?)?;
     let found: [u8; CHECK_LEN] = decode(parts.next()?)?;
     let whole = parts.next().is_none() && found == check(word, &id, &secret, &authority);
     whole.then_some((id, secret, authority))

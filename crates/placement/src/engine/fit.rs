@@ -46,7 +46,8 @@ fn search_for_room(state: &mut State, departures: &mut Departures) -> bool {
 
 /// Tries to move only the replicas that were placed in this decision; if that fails, moves running ones too.
 fn try_all(state: &mut State, missing: &[ReplicaKey], departures: &mut Departures) -> bool {
-    let (mut new, mut running) = (Vec::new(), Vec::new());
+    let mut new = Vec::new();
+    let mut running = Vec::new();
     for service in (0..state.world.services.len()).map(ServiceId::new) {
         for replica in state.world.service(service).replicas.iter().filter(|replica| replica.spot.is_some()) {
             let key = ReplicaKey { service, index: replica.index };

@@ -84,7 +84,8 @@ impl Group {
     /// Returns the number of further replicas that the quota allows.
     pub(crate) fn quota_left(&self, state: &State) -> u64 {
         let Some(quota) = self.quota else { return u64::MAX };
-        let (limits, used) = (&state.world.quotas[quota.at()], state.used(quota));
+        let limits = &state.world.quotas[quota.at()];
+        let used = state.used(quota);
         let replicas = limits.replicas.map_or(u64::MAX, |most| u64::from(most).saturating_sub(used.replicas));
         let amounts = limits.amounts.iter().zip(&used.amounts).zip(&self.need);
         let left = amounts.filter_map(|((most, used), need)| {

@@ -104,8 +104,8 @@ pub(super) fn improve(
         stop: effort.stop,
         spent: effort.spent,
     };
-    let mut tell = |seen: &search::Progress| progress(&Progress { cost: cost(seen.cost), steps: seen.steps });
-    let Ok(found) = search::improve(problem, layout, &search, &mut tell) else { return unchanged };
+    let mut on_progress = |seen: &search::Progress| progress(&Progress { cost: cost(seen.cost), steps: seen.steps });
+    let Ok(found) = search::improve(problem, layout, &search, &mut on_progress) else { return unchanged };
     let most = effort.moves.unwrap_or(usize::MAX);
     let Some((better, after)) = pruned(problem, layout, &found.assignment, most) else {
         return Gain { steps: found.steps, ..unchanged };

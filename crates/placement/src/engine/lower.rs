@@ -82,7 +82,8 @@ fn narrow(amount: i128) -> i64 {
 
 impl<'a> Lowering<'a> {
     fn new(state: &'a State, purpose: Purpose, unit: i64) -> Self {
-        let (labels, services) = (BTreeMap::new(), BTreeMap::new());
+        let labels = BTreeMap::new();
+        let services = BTreeMap::new();
         let world = &state.world;
         let groups = || world.services.iter().flat_map(|service| &service.groups);
         let balanced =
@@ -111,7 +112,8 @@ impl<'a> Lowering<'a> {
         let mut named: Vec<ServiceId> = (0..world.services.len()).map(ServiceId::new).collect();
         named.sort_by(|a, b| world.service(*a).name.cmp(&world.service(*b).name));
         self.services = named.iter().copied().zip(0..).collect();
-        let (mut layout, mut replicas) = (Vec::new(), Vec::new());
+        let mut layout = Vec::new();
+        let mut replicas = Vec::new();
         for service in named {
             let rules = self.service(service);
             self.problem.services.push(rules);
@@ -187,7 +189,9 @@ impl<'a> Lowering<'a> {
 
     fn node(&self, node: NodeId) -> search::Node {
         let world = &self.state.world;
-        let (limits, reserve, whole) = (world.limits(node), world.reserve(node), world.whole(node));
+        let limits = world.limits(node);
+        let reserve = world.reserve(node);
+        let whole = world.whole(node);
         let range = self.state.ports(node).count();
         let mut capacity: Vec<i64> = self.kept.iter().map(|at| limits[*at]).collect();
         let comfortable = |at: &usize| limits[*at].min((whole[*at] - reserve[*at]).max(0));
@@ -375,7 +379,8 @@ impl<'a> Lowering<'a> {
 
 /// Returns the numbers by which the search knows a port: one for each protocol.
 fn sockets(claim: PortClaim) -> impl Iterator<Item = u32> {
-    let (tcp, udp) = (u32::from(claim.number), u32::from(claim.number) + 0x1_0000);
+    let tcp = u32::from(claim.number);
+    let udp = u32::from(claim.number) + 0x1_0000;
     let (tcp, udp) = match claim.protocols {
         Protocols::Both => (Some(tcp), Some(udp)),
         Protocols::Tcp => (Some(tcp), None),
@@ -392,27 +397,4 @@ fn importance(priority: i32, runs: bool) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use icefield_spec::Revision;
-
-    use crate::Effort;
-    use crate::examples::{spread, three, with};
-
-    #[test]
-    fn replicas_are_spread_evenly_at_the_start_of_a_rollout() {
-        let mut fleet = three();
-        let demand = |revision: &str, indexes: &[u32]| {
-            with(|web| {
-                (web.revision, web.indexes) = (Revision::of(revision), indexes.to_vec());
-                web.rules.spread = vec![spread("zone", None)];
-            })
-        };
-        // No replica has the new revision yet.
-        fleet.add_service("web", [demand("two", &[]), demand("one", &[0, 1])]);
-        fleet.put("web/0", "n1", "one", &[]).put("web/1", "n2", "one", &[]);
-        let effort = Effort { seed: 1, threads: 1, steps: Some(10_000), moves: None, stop: &|| false, spent: None };
-        let improvement = fleet.engine().improve(&effort, &mut |_| ());
-        assert_eq!(improvement.changes.len(), 1, "one of the two must leave zone a: {improvement:?}");
-        assert!(improvement.after < improvement.before);
-    }
-}
+mod tests;

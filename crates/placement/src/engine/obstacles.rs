@@ -21,12 +21,13 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
         return vec![Exclusion { rule: "fleet".into(), nodes: 0, examples: vec![], fix }];
     }
     let rules = Rules { state, group, all: all(group, tie) };
-    let mut tallies: Vec<Option<Tally>> = vec![None; rules.all.len()];
+    let mut tallies: Vec<Option<ExcludedNodes>> = vec![None; rules.all.len()];
     for node in world.order().iter().copied().filter(|node| Some(*node) != except) {
         let mut broken = rules.all.iter().enumerate().filter(|(_, rule)| !rule.admits(state, node));
         let Some((first, rule)) = broken.next() else { continue };
         let nearness = (broken.count(), rule.distance(state, node));
-        let tally = tallies[first].get_or_insert(Tally { nodes: 0, examples: Vec::new(), nearness, nearest: node });
+        let tally =
+            tallies[first].get_or_insert(ExcludedNodes { nodes: 0, examples: Vec::new(), nearness, nearest: node });
         tally.nodes += 1;
         if tally.examples.len() < EXAMPLES {
             tally.examples.push(world.name(node).clone());
@@ -36,7 +37,7 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
         }
     }
     let excluding = tallies.into_iter().zip(&rules.all).filter_map(|(tally, rule)| {
-        let Tally { nodes, examples, nearest, .. } = tally?;
+        let ExcludedNodes { nodes, examples, nearest, .. } = tally?;
         Some(Exclusion { rule: rule.name(world), nodes, examples, fix: rules.remedy(nearest) })
     });
     excluding.collect()
@@ -49,7 +50,7 @@ fn all<'a>(group: &'a Group, tie: Option<&'a Tie>) -> Vec<&'a dyn Hard> {
 
 /// The nodes for which one rule is the first to exclude them.
 #[derive(Clone)]
-struct Tally {
+struct ExcludedNodes {
     nodes: u64,
     examples: Vec<Name>,
     /// The number of further rules that exclude the nearest node, and its distance from satisfying this one.
@@ -66,7 +67,8 @@ struct Rules<'a> {
 impl Rules<'_> {
     /// Describes the smallest change after which `node`, or another node like it, takes a replica of the group.
     fn remedy(&self, node: NodeId) -> String {
-        let (state, group) = (self.state, self.group);
+        let state = self.state;
+        let group = self.group;
         let broken: Vec<_> = self.all.iter().filter(|rule| !rule.admits(state, node)).collect();
         let relabelled = |rule: &&dyn Hard| {
             let before = broken.iter().take_while(|other| !std::ptr::addr_eq(**other, rule));

@@ -49,7 +49,8 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut 
     for key in pending {
         add(state, &mut order, &mut groups, key);
     }
-    let (mut retries, mut any_evicted) = (Vec::new(), false);
+    let mut retries = Vec::new();
+    let mut any_evicted = false;
     while let Some((_, service, at)) = order.pop_first() {
         let Some(mut indexes) = groups.remove(&(service, at)) else { continue };
         indexes.sort_unstable();

@@ -179,7 +179,9 @@ impl RulesByLevel {
                 levels.push(Level { label, soft: Vec::new(), gates: Vec::new() });
             }
         }
-        let (mut node_soft, mut final_rules, mut retryable) = (Vec::new(), Vec::new(), Vec::new());
+        let mut node_soft = Vec::new();
+        let mut final_rules = Vec::new();
+        let mut retryable = Vec::new();
         for (at, rule) in group.soft.iter().enumerate() {
             match levels.iter_mut().find(|level| rule.shared_label(world) == Some(level.label)) {
                 Some(level) => level.soft.push(at),

@@ -11,7 +11,7 @@ use super::port_set::PortSet;
 use super::service::Spot;
 use super::side::Side;
 use super::tally::Tally;
-use super::used::Used;
+use super::used::QuotaUsage;
 use super::world::World;
 use crate::rules::Fill;
 use crate::{Assignment, ReplicaId};
@@ -31,7 +31,7 @@ pub(crate) struct State {
     fills: Vec<i64>,
     /// For each node, the used share of its scarcest resource, in millionths.
     full: Vec<i64>,
-    used: Vec<Used>,
+    used: Vec<QuotaUsage>,
     /// The number of placed replicas of each priority.
     priorities: BTreeMap<i32, u32>,
     /// The nodes and replicas to check before anything is placed.
@@ -54,7 +54,7 @@ enum Step {
 impl State {
     /// Creates a state in which no replica is placed.
     pub(crate) fn new(world: World) -> Self {
-        let used = Used { replicas: 0, amounts: vec![0; world.resources.len()] };
+        let used = QuotaUsage { replicas: 0, amounts: vec![0; world.resources.len()] };
         Self {
             used: vec![used; world.quotas.len()],
             world,
@@ -155,7 +155,7 @@ impl State {
         self.ladders.changed(node);
     }
 
-    pub(crate) fn used(&self, quota: QuotaId) -> &Used {
+    pub(crate) fn used(&self, quota: QuotaId) -> &QuotaUsage {
         &self.used[quota.at()]
     }
 
@@ -280,7 +280,8 @@ impl State {
         let group = Arc::clone(self.world.group_of(key)?);
         let replica = self.world.services[key.service.at()].replica_mut(key.index)?;
         let spot = replica.spot.take()?;
-        let (node, slot) = (spot.node, replica.slot);
+        let node = spot.node;
+        let slot = replica.slot;
         self.add_need(&group, node, -1);
         for (port, kind) in spot.ports.iter().zip(&group.ports).filter(|(port, _)| **port != 0) {
             self.ports[node.at()].release(kind.claim(*port));

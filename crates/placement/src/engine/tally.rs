@@ -122,7 +122,8 @@ impl Tally {
 
     /// Returns the number of replicas of a side on `node`.
     fn on_of(&self, node: NodeId, side: Side) -> u32 {
-        let (all, beside) = (self.by_node.get(node.0), self.beside_by_node.get(node.0));
+        let all = self.by_node.get(node.0);
+        let beside = self.beside_by_node.get(node.0);
         match side {
             Side::All => all,
             Side::Own => all - beside,

@@ -5,22 +5,22 @@ use crate::engine::{NodeId, State, World};
 /// Hard rule: a node that is lost, draining, cordoned or suspect or has a full disk takes no new replicas. Replicas on
 /// a cordoned or suspect node or one with a full disk stay. On a node that is drained step by step, each stays until it
 /// is asked to leave. On a lost node, only those with [`crate::Demand::survives_loss`] stay.
-pub(super) struct Accepts {
+pub(super) struct AcceptanceRule {
     refusal: Acceptance,
     applies_to: AppliesTo,
 }
 
 /// Makes one rule for each state in which a node refuses replicas. `survives_loss` is that of the [demand](crate::Demand).
-pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = Accepts> {
+pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = AcceptanceRule> {
     use Acceptance::{Cordoned, Draining, Evicting, Full, Lost, Suspect};
     let kinds = [Lost, Evicting, Draining, Cordoned, Full, Suspect];
     kinds.into_iter().map(move |refusal| {
         let keeps = refusal <= Draining || refusal == Lost && survives_loss;
-        Accepts { refusal, applies_to: if keeps { AppliesTo::Arriving } else { AppliesTo::All } }
+        AcceptanceRule { refusal, applies_to: if keeps { AppliesTo::Arriving } else { AppliesTo::All } }
     })
 }
 
-impl Hard for Accepts {
+impl Hard for AcceptanceRule {
     fn name(&self, _world: &World) -> String {
         match self.refusal {
             Acceptance::Lost => "lost",

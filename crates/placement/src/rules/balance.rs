@@ -2,7 +2,7 @@ use super::Soft;
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
 /// Soft rule: free amounts of one resource are of little use unless enough of another resource is free on the same node.
-pub(super) struct Balance {
+pub(super) struct BalanceRule {
     of: ResourceId,
     with: ResourceId,
     rule: crate::Balance,
@@ -11,16 +11,17 @@ pub(super) struct Balance {
 }
 
 /// Makes one rule for each pair of resources in the objective of which `group` needs at least one.
-pub(super) fn compile(group: &Group, world: &World) -> Vec<Balance> {
+pub(super) fn compile(group: &Group, world: &World) -> Vec<BalanceRule> {
     let pairs = world.objective.balance.iter().filter_map(|rule| {
-        let (of, with) = (world.resources.find(&rule.resource)?, world.resources.find(&rule.with)?);
+        let of = world.resources.find(&rule.resource)?;
+        let with = world.resources.find(&rule.with)?;
         let need = (group.need[of.at()], group.need[with.at()]);
-        Some(Balance { of, with, rule: rule.clone(), need })
+        Some(BalanceRule { of, with, rule: rule.clone(), need })
     });
     pairs.filter(|rule| rule.need != (0, 0)).collect()
 }
 
-impl Balance {
+impl BalanceRule {
     /// Returns the cost of the node if its free amounts of the two resources were smaller by `less`.
     fn cost(&self, state: &State, node: NodeId, less: (i64, i64)) -> i64 {
         // The reserve counts as free, so add the part that the limits leave out.
@@ -31,13 +32,14 @@ impl Balance {
         let left = |resource: ResourceId, less: i64| {
             i128::from(state.free(node)[resource.at()]) + i128::from(kept(resource)) - i128::from(less)
         };
-        let (of, with) = (left(self.of, less.0), left(self.with, less.1));
+        let of = left(self.of, less.0);
+        let with = left(self.with, less.1);
         let missing = i128::from(self.rule.target) * of - i128::from(self.rule.ratio) * with;
         self.rule.weight.of_wide(missing.max(0))
     }
 }
 
-impl Soft for Balance {
+impl Soft for BalanceRule {
     fn name(&self, world: &World) -> String {
         format!("balance of {} and {}", world.resources.name(self.of), world.resources.name(self.with))
     }
@@ -55,7 +57,8 @@ impl Soft for Balance {
             let left = state.free(node)[resource.at()].saturating_sub(need);
             format!("{} {}", state.world.resources.at_most(resource, left), state.world.resources.name(resource))
         };
-        let (of, with) = (left(self.of, self.need.0), left(self.with, self.need.1));
+        let of = left(self.of, self.need.0);
+        let with = left(self.with, self.need.1);
         format!("{} would have {of} and {with} free", state.world.name(node))
     }
 }

@@ -38,7 +38,8 @@ impl Hard for Capacity {
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
-        let (free, size) = (&state.all_free()[self.resource.at()..], state.world.resources.len());
+        let free = &state.all_free()[self.resource.at()..];
+        let size = state.world.resources.len();
         nodes.retain(|node| self.need <= free[node.at() * size]);
     }
 
@@ -58,7 +59,8 @@ impl Hard for Capacity {
     /// quarter it would hardly be the same service.
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let resources = &excluded.state.world.resources;
-        let (node, what) = (excluded.node_name(), resources.name(self.resource));
+        let node = excluded.node_name();
+        let what = resources.name(self.resource);
         let free = self.free(excluded.state, excluded.node);
         if free > 0 && free >= self.need.unsigned_abs().div_ceil(4).cast_signed() {
             let text = format!("lower {what} to {} ({node} has that free)", resources.at_most(self.resource, free));

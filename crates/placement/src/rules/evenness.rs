@@ -84,7 +84,8 @@ impl Soft for Evenness {
     }
 
     fn fact(&self, state: &State, node: NodeId) -> String {
-        let (column, tally) = (state.world.column(self.label), state.tally(self.service));
+        let column = state.world.column(self.label);
+        let tally = state.tally(self.service);
         let Some(domain) = column.domain(node) else {
             return format!("{} has no label {}", state.world.name(node), column.label);
         };

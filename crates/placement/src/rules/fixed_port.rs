@@ -47,7 +47,8 @@ impl Hard for FixedPort {
     }
 
     fn departure(&self, state: &State, node: NodeId) -> String {
-        let (port, name) = (self.port, state.world.name(node));
+        let port = self.port;
+        let name = state.world.name(node);
         match self.owner(state, node) {
             Some(owner) => format!("port {port} of {name} is taken by {owner}"),
             None => format!("the service needs port {port} twice"),
@@ -55,7 +56,8 @@ impl Hard for FixedPort {
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
-        let (port, node) = (self.port, excluded.node_name());
+        let port = self.port;
+        let node = excluded.node_name();
         let ports = excluded.state.ports(excluded.node);
         let owner = self.owner(excluded.state, excluded.node);
         if self.twice {

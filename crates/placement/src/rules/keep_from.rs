@@ -24,7 +24,8 @@ impl KeepFrom {
 
     /// True if the other service declares the rule too.
     fn is_mutual(&self, state: &State) -> bool {
-        let (own, label) = (&state.world.service(self.service).name, &state.world.column(self.label).label);
+        let own = &state.world.service(self.service).name;
+        let label = &state.world.column(self.label).label;
         let demands = state.world.service(self.other).demands.iter().filter(|demand| !demand.indexes.is_empty());
         let mut companies = demands.flat_map(|demand| &demand.rules.keep_from);
         self.other != self.service && companies.any(|company| company.service == *own && company.label == *label)
@@ -38,7 +39,8 @@ impl KeepFrom {
 
 impl Hard for KeepFrom {
     fn name(&self, world: &World) -> String {
-        let (own, other) = (&world.service(self.service).name, &world.service(self.other).name);
+        let own = &world.service(self.service).name;
+        let other = &world.service(self.other).name;
         let near = world.column(self.label).same_domain();
         match self.reversed {
             true => format!("keep_from {own} of {other} {near}"),
@@ -64,13 +66,15 @@ impl Hard for KeepFrom {
     }
 
     fn departure(&self, state: &State, node: NodeId) -> String {
-        let (other, column) = (&state.world.service(self.other).name, state.world.column(self.label));
+        let other = &state.world.service(self.other).name;
+        let column = state.world.column(self.label);
         format!("{other} also has a replica {}", column.location(node))
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let world = &excluded.state.world;
-        let (own, other) = (&world.service(self.service).name, &world.service(self.other).name);
+        let own = &world.service(self.service).name;
+        let other = &world.service(self.other).name;
         let text = match self.reversed {
             true => format!("drop keep_from {own} of {other}"),
             false if self.is_mutual(excluded.state) => format!("drop keep_from {other} and keep_from {own} of {other}"),

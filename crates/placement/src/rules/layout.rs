@@ -31,7 +31,8 @@ impl Fill {
     fn shares(&self, state: &State, node: NodeId) -> (i64, i64, i64) {
         let scales = state.world.scales(node);
         let amounts = state.free(node).iter().zip(state.world.limits(node)).zip(&self.need);
-        let (mut after, mut own) = (0.0_f64, 0.0_f64);
+        let mut after = 0.0_f64;
+        let mut own = 0.0_f64;
         for (scale, ((free, limit), need)) in scales.iter().zip(amounts) {
             let used = limit.saturating_sub(*free).saturating_add(*need);
             after = after.max(used as f64 * scale);

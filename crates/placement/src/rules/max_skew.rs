@@ -47,7 +47,8 @@ impl MaxSkew {
     /// Returns the change that is still needed once the service may be on the node, if any. `relabelled` is true if the
     /// node gets another value of the label by then.
     fn once_counted(&self, excluded: &ExcludedNode<'_>, relabelled: bool) -> Option<String> {
-        let (state, label) = (excluded.state, &excluded.state.world.column(self.label).label);
+        let state = excluded.state;
+        let label = &excluded.state.world.column(self.label).label;
         let tally = state.tally(self.service);
         let domain = state.world.column(self.label).domain(excluded.node);
         let there = match domain {
@@ -86,7 +87,9 @@ impl Hard for MaxSkew {
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
-        let (column, tally, fewest) = (state.world.column(self.label), state.tally(self.service), self.fewest(state));
+        let column = state.world.column(self.label);
+        let tally = state.tally(self.service);
+        let fewest = self.fewest(state);
         nodes.retain(|node| {
             let domain = column.domain(*node);
             domain.is_some_and(|domain| tally.within(self.slot, domain) < self.most.saturating_add(fewest))

@@ -53,7 +53,8 @@ impl Soft for Prefer {
     }
 
     fn fact(&self, state: &State, node: NodeId) -> String {
-        let (name, label) = (state.world.name(node), &self.rule.label);
+        let name = state.world.name(node);
+        let label = &self.rule.label;
         match state.world.column(self.label).value(node) {
             Some(value) => format!("{name} has {label}={value}"),
             None => format!("{name} has no label {label}"),

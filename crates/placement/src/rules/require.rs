@@ -51,7 +51,8 @@ impl Require {
 
     /// Returns the remedy for a condition that is more than a list of allowed values.
     fn other_remedy(&self, excluded: &ExcludedNode<'_>) -> String {
-        let (label, node) = (&self.label, excluded.node_name());
+        let label = &self.label;
+        let node = excluded.node_name();
         let own = excluded.state.world.column(self.id).value(excluded.node);
         let number: Option<i64> = own.and_then(|own| own.parse().ok());
         let limited = own.is_some_and(|own| self.raise_for(excluded, own).is_some());
@@ -80,7 +81,8 @@ impl Require {
 
     /// Describes the condition: `"disk=ssd"`, `"disk=ssd or nvme"`, `"generation of at least 3"`.
     fn wanted(&self) -> String {
-        let (label, condition) = (&self.label, &self.condition);
+        let label = &self.label;
+        let condition = &self.condition;
         let mut parts = Vec::new();
         match condition.any_of.as_deref() {
             Some([]) => parts.push(format!("{label}=nothing")),
@@ -131,7 +133,8 @@ impl Hard for Require {
     }
 
     fn departure(&self, state: &State, node: NodeId) -> String {
-        let (name, wanted) = (state.world.name(node), self.wanted());
+        let name = state.world.name(node);
+        let wanted = self.wanted();
         match self.is_plain() {
             true => format!("{name} no longer has {wanted}"),
             false => format!("{name} no longer meets the condition \"{wanted}\""),
@@ -148,7 +151,8 @@ impl Hard for Require {
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
-        let (label, node) = (&self.label, excluded.node_name());
+        let label = &self.label;
+        let node = excluded.node_name();
         if !self.is_plain() {
             return Remedy::new(self.other_remedy(excluded), NewNodeValue::Excessive);
         }

@@ -75,7 +75,8 @@ impl Hard for SpreadMax {
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let column = excluded.state.world.column(self.label);
-        let (label, node) = (column.label.as_str(), excluded.node_name());
+        let label = column.label.as_str();
+        let node = excluded.node_name();
         let raise = |to: u32| format!("raise max of spread {label} to {to}");
         let needed = self.needed(excluded.state, excluded.node, self.domain(excluded.state, excluded.node));
         if column.value(excluded.node).is_some() {

@@ -53,7 +53,8 @@ impl Contents {
                 }
                 let number =
                     |place: usize| u32::try_from(place).map_err(|_| format!("entry {index} is too far behind"));
-                let (at, length) = (number(place.start)?, number(place.len())?);
+                let at = number(place.start)?;
+                let length = number(place.len())?;
                 self.entries.push_back(Place { file, at, length });
             }
             Record::Truncate(from) => {
@@ -108,7 +109,8 @@ impl Contents {
     pub(super) fn range(&self, range: &Range<u64>, bytes: usize) -> (Vec<EntryLocation>, bool) {
         let skip = usize::try_from(range.start.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(range.end.saturating_sub(self.first.max(range.start))).unwrap_or(usize::MAX);
-        let (mut found, mut total) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut total = 0;
         for entry in self.entries.iter().skip(skip).take(count).filter_map(|place| self.find(place)) {
             total += entry.length;
             if !found.is_empty() && total > bytes {

@@ -69,7 +69,8 @@ impl Frame {
     /// It is an error if valid frames follow after that place: then the missing frame was not the last write.
     pub(super) fn scan(bytes: &[u8], first: Option<u64>) -> Result<Vec<Self>, String> {
         let mut frames: Vec<Self> = Vec::new();
-        let (mut at, mut next) = (0, first);
+        let mut at = 0;
+        let mut next = first;
         while let Some(frame) = Self::parse(bytes, at)
             && next.is_none_or(|next| frame.number == next)
         {

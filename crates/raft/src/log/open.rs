@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use super::contents::Contents;
 use super::error::LogError;
 use super::frame::Frame;
-use super::tail::{Last, Tail};
+use super::tail::{LastFile, Tail};
 use super::{LogFiles, mark, name, numbers, record};
 use crate::disk::Disk;
 use crate::folder_error::FolderError;
@@ -60,8 +60,10 @@ fn read(disk: &dyn Disk) -> Result<(Contents, Tail), LogError> {
         let file = disk.open(&name(*number))?;
         contents.files.insert(*number, Arc::clone(&file));
         let length = disk.log_file().max(bytes.len() as u64);
-        tail =
-            Tail { next: last.number + 1, file: Some(Last { number: *number, file, at: last.end() as u64, length }) };
+        tail = Tail {
+            next: last.number + 1,
+            file: Some(LastFile { number: *number, file, at: last.end() as u64, length }),
+        };
     }
     let file = name(tail.file.as_ref().map_or(1, |last| last.number));
     let damaged = |reason| LogError::Damaged { file: file.clone(), reason };

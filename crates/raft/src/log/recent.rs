@@ -6,12 +6,12 @@ use crate::types::Entry;
 /// The newest log entries, in memory. They can be read before they are written, and replicated and applied without
 /// reading the disk.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentEntries {
     entries: VecDeque<(Entry, usize)>,
     bytes: usize,
 }
 
-impl Recent {
+impl RecentEntries {
     /// The maximum size of all entries in memory, in bytes. The disk has the older ones.
     const KEEP_BYTES: usize = 16 << 20;
     /// The maximum number of entries in memory.

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::early_replication::EarlyReplication;
 use super::flushed::Flushed;
-use super::recent::Recent;
+use super::recent::RecentEntries;
 use super::writer::LogWriter;
 use super::{Change, LogError, LogFiles};
 use crate::blocking::blocking;
@@ -21,13 +21,13 @@ use crate::types::{Entry, LogId, Membership, StorageError, StorageIOError, TypeC
 /// The log as Raft uses it: all entries are on the disk, and the newest ones also in memory.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedLog {
     writer: LogWriter,
-    recent: Mutex<Recent>,
+    recent: Mutex<RecentEntries>,
     early: Mutex<EarlyReplication>,
     disk: Arc<LogFiles>,
 }
@@ -48,7 +48,7 @@ impl LogStore {
         let last = last.map_or(0, |id| id.index);
         let writer = LogWriter::start(Arc::clone(&log), last, disk.latency()).map_err(io)?;
         let (recent, early) = Default::default();
-        Ok(Self { shared: Arc::new(Shared { writer, recent, early, disk: log }) })
+        Ok(Self { shared: Arc::new(SharedLog { writer, recent, early, disk: log }) })
     }
 
     /// Returns true if nothing was ever written to the log.
@@ -75,7 +75,7 @@ impl LogStore {
 
     /// Waits until nobody else uses the log, and closes its files.
     pub(crate) async fn close(self) {
-        let Shared { writer, disk, .. } = alone(self.shared).await;
+        let SharedLog { writer, disk, .. } = alone(self.shared).await;
         writer.close().await;
         drop(alone(disk).await);
     }
@@ -104,7 +104,7 @@ impl LogStore {
         self.shared.early.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn recent(&self) -> MutexGuard<'_, Recent> {
+    fn recent(&self) -> MutexGuard<'_, RecentEntries> {
         self.shared.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -215,7 +215,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             for entry in entries {
                 let bytes = super::encode(&entry)
                     .map_err(|error| StorageIOError::write_log_entry(entry.log_id, AnyError::new(&error)))?;
-                let (index, size) = (entry.log_id.index, bytes.len());
+                let index = entry.log_id.index;
+                let size = bytes.len();
                 recent.push(entry, size);
                 encoded.push((index, bytes));
             }

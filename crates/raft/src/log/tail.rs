@@ -12,12 +12,12 @@ pub(super) struct Tail {
     /// The number of the next write.
     pub(super) next: u64,
     /// The file that is written to; `None` while a new log has no file yet.
-    pub(super) file: Option<Last>,
+    pub(super) file: Option<LastFile>,
 }
 
 /// The last of the log's files.
 #[derive(Debug)]
-pub(super) struct Last {
+pub(super) struct LastFile {
     pub(super) number: u64,
     pub(super) file: Arc<dyn DiskFile>,
     /// The offset at which the next frame begins.
@@ -69,7 +69,7 @@ impl Tail {
         let file = begun.inspect_err(|_| drop(disk.remove(&name(number))))?;
         mark::set(disk, self.next)?;
         contents.files.insert(number, Arc::clone(&file));
-        self.file = Some(Last { number, file, at, length });
+        self.file = Some(LastFile { number, file, at, length });
         self.next += 1;
         Ok(())
     }

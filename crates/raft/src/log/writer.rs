@@ -19,7 +19,7 @@ use crate::types::{LogId, TypeConfig};
 #[derive(Debug)]
 pub(super) struct LogWriter {
     jobs: UnboundedSender<Job>,
-    writing: Writing,
+    writing: WriterThread,
     disk: Arc<LogFiles>,
     progress: Arc<Progress>,
 }
@@ -27,7 +27,7 @@ pub(super) struct LogWriter {
 /// The thread that writes. In a runtime with only one thread, it is a task instead, so that simulations are
 /// reproducible.
 #[derive(Debug)]
-enum Writing {
+enum WriterThread {
     Thread(thread::JoinHandle<()>),
     Task(tokio::task::JoinHandle<()>),
 }
@@ -49,10 +49,10 @@ struct Progress {
 
 struct Job {
     change: Change,
-    done: Done,
+    done: Completion,
 }
 
-enum Done {
+enum Completion {
     Append(LogFlushed<TypeConfig>),
     /// Nobody waits for these entries, because Raft was told early that they are written. All later entries depend on
     /// them.
@@ -80,9 +80,10 @@ impl LogWriter {
             pending: AtomicUsize::new(0),
             last_took: AtomicU64::new(u64::MAX),
         });
-        let (shared, to) = (Arc::clone(&progress), Arc::clone(&disk));
+        let shared = Arc::clone(&progress);
+        let to = Arc::clone(&disk);
         let writing = if is_single() {
-            Writing::Task(tokio::spawn(async move {
+            WriterThread::Task(tokio::spawn(async move {
                 while let Some(first) = queue.recv().await {
                     let mut write = Write::gather(first, &mut queue, &shared);
                     while !write.try_write(&to, &shared) {
@@ -102,7 +103,7 @@ impl LogWriter {
                     write.finish(&to, &shared);
                 }
             };
-            Writing::Thread(thread::Builder::new().name("log-writer".into()).spawn(run)?)
+            WriterThread::Thread(thread::Builder::new().name("log-writer".into()).spawn(run)?)
         };
         Ok(Self { jobs, writing, disk, progress })
     }
@@ -111,8 +112,8 @@ impl LogWriter {
     pub(super) async fn close(self) {
         drop((self.jobs, self.disk));
         let ended = match self.writing {
-            Writing::Task(task) => task.await.map_err(|error| error.to_string()),
-            Writing::Thread(thread) => match blocking(move || thread.join()).await {
+            WriterThread::Task(task) => task.await.map_err(|error| error.to_string()),
+            WriterThread::Thread(thread) => match blocking(move || thread.join()).await {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(_)) => Err("it panicked".to_owned()),
                 Err(error) => Err(error.to_string()),
@@ -142,7 +143,7 @@ impl LogWriter {
     /// Writes entries, and then calls `done`. If the disk is fast and nothing is queued, the calling thread writes them
     /// itself, so that the answer does not wait for two threads to wake up.
     pub(super) fn append(&self, entries: Vec<(u64, Vec<u8>)>, done: LogFlushed<TypeConfig>) {
-        let job = Job { change: Change::Append(entries), done: Done::Append(done) };
+        let job = Job { change: Change::Append(entries), done: Completion::Append(done) };
         if self.can_write_inline() {
             let mut write = Write::of(vec![job.change], vec![job.done], &self.progress);
             if write.try_write(&self.disk, &self.progress) {
@@ -157,7 +158,7 @@ impl LogWriter {
 
     /// Returns true if a write is likely to start at once and to be quick.
     fn can_write_inline(&self) -> bool {
-        matches!(self.writing, Writing::Thread(_))
+        matches!(self.writing, WriterThread::Thread(_))
             && self.progress.pending.load(Ordering::Acquire) == 0
             && self.progress.last_took.load(Ordering::Relaxed) <= Self::MAX_INLINE
     }
@@ -173,26 +174,28 @@ impl LogWriter {
     /// any more.
     pub(super) fn append_early(&self, entries: Vec<(u64, Vec<u8>)>, done: LogFlushed<TypeConfig>) {
         self.progress.pending.fetch_add(1, Ordering::AcqRel);
-        let sent = self.jobs.send(Job { change: Change::Append(entries), done: Done::Early });
+        let sent = self.jobs.send(Job { change: Change::Append(entries), done: Completion::Early });
         done.log_io_completed(sent.map_err(|_| stopped()));
     }
 
     /// Writes another change, and returns when it is on the disk.
     pub(super) async fn write(&self, change: Change) -> io::Result<()> {
         let (done, made) = oneshot::channel();
-        self.queue(Job { change, done: Done::Other(done) });
+        self.queue(Job { change, done: Completion::Other(done) });
         made.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
 
-impl Done {
+impl Completion {
     /// Reports the result to the code that waits for it.
     fn complete(self, result: io::Result<()>) {
         match self {
             Self::Append(flushed) => flushed.log_io_completed(result),
             Self::Early => {}
             // The caller may have stopped waiting.
-            Self::Other(sender) => drop(sender.send(result)),
+            Self::Other(sender) => {
+                let _ = sender.send(result);
+            }
         }
     }
 }
@@ -202,7 +205,7 @@ struct Write {
     changes: Vec<Change>,
     committed: Option<LogId>,
     result: Result<(), String>,
-    done: Vec<Done>,
+    done: Vec<Completion>,
     /// The number of changes that came from the queue.
     queued: usize,
 }
@@ -210,7 +213,8 @@ struct Write {
 impl Write {
     /// Combines `first` and the jobs behind it in the queue into one write.
     fn gather(first: Job, queue: &mut UnboundedReceiver<Job>, progress: &Progress) -> Self {
-        let (mut changes, mut done) = (vec![first.change], vec![first.done]);
+        let mut changes = vec![first.change];
+        let mut done = vec![first.done];
         while changes.len() < LogWriter::MAX_CHANGES
             && let Ok(job) = queue.try_recv()
         {
@@ -222,7 +226,7 @@ impl Write {
     }
 
     /// Creates a write with changes that were not queued.
-    fn of(changes: Vec<Change>, done: Vec<Done>, progress: &Progress) -> Self {
+    fn of(changes: Vec<Change>, done: Vec<Completion>, progress: &Progress) -> Self {
         let committed = progress.committed.lock().unwrap_or_else(PoisonError::into_inner).take();
         Self { changes, committed, result: Ok(()), done, queued: 0 }
     }
@@ -247,7 +251,7 @@ impl Write {
     fn finish(self, disk: &LogFiles, progress: &Progress) {
         match &self.result {
             Ok(()) => progress.flushed.set(self.changes.iter().fold(progress.flushed.get(), newest)),
-            Err(error) if self.done.iter().any(|done| matches!(done, Done::Early)) => {
+            Err(error) if self.done.iter().any(|done| matches!(done, Completion::Early)) => {
                 progress.failure.send_if_modified(|failure| failure.replace(error.clone()).is_none());
             }
             Err(_) => {}

@@ -39,7 +39,8 @@ impl Annealer<'_, '_> {
     /// Returns a random node for a replica to go to.
     fn target(&mut self, replica: u32) -> Option<u32> {
         let model = self.state.model();
-        let (home, kind) = (model.start[replica as usize], model.kind(replica));
+        let home = model.start[replica as usize];
+        let kind = model.kind(replica);
         if self.has_transient && home != NOWHERE && self.random.below(8) == 0 {
             return Some(home);
         }

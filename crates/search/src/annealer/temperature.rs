@@ -107,7 +107,8 @@ impl Temperature {
 
     /// Begins a cycle. The temperature is derived from the average cost of random changes for the worse.
     pub(super) fn begin(&mut self, state: &State<'_>, movable: &[u32], allows_excess: bool, random: &mut Random) {
-        let (mut sum, mut count) = (0.0, 0);
+        let mut sum = 0.0;
+        let mut count = 0;
         for _ in 0..4000 {
             let replica = movable[random.below(movable.len())];
             if let Some(cost) = state.shift(replica, random.below(state.model().nodes) as u32)

@@ -5,9 +5,9 @@ const MOST: i128 = 1 << 61;
 
 /// An upper bound for a sum. It saturates instead of overflowing.
 #[derive(Debug, Clone, Copy)]
-struct Bound(i128);
+struct SumBound(i128);
 
-impl Bound {
+impl SumBound {
     fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
@@ -24,15 +24,15 @@ impl Bound {
     }
 }
 
-fn sum(numbers: impl Iterator<Item = i64>) -> Bound {
-    numbers.fold(Bound(0), |sum, number| sum.plus(Bound(i128::from(number).abs())))
+fn sum(numbers: impl Iterator<Item = i64>) -> SumBound {
+    numbers.fold(SumBound(0), |sum, number| sum.plus(SumBound(i128::from(number).abs())))
 }
 
 impl Problem {
     /// Checks that no sum can exceed 64 bits, whatever the layout.
     pub(super) fn check_sums(&self) -> Result<(), InvalidProblem> {
-        let mut cost = Bound(0);
-        let uses: Vec<Bound> = (0..self.resources.len()).map(|resource| self.most_used(resource)).collect();
+        let mut cost = SumBound(0);
+        let uses: Vec<SumBound> = (0..self.resources.len()).map(|resource| self.most_used(resource)).collect();
         let mut capacities = Vec::new();
         for (index, (resource, used)) in self.resources.iter().zip(&uses).enumerate() {
             let capacity = sum(self.nodes.iter().map(|node| node.capacity[index]));
@@ -49,45 +49,48 @@ impl Problem {
         sum(kinds().map(|kind| kind.importance)).check("the importance of all replicas")?;
         for kind in kinds() {
             cost = cost.plus(sum(kind.gains.iter().map(|gain| gain.points)));
-            cost = cost.plus(Bound(i128::from(kind.move_cost)).times(self.moves.replica));
+            cost = cost.plus(SumBound(i128::from(kind.move_cost)).times(self.moves.replica));
         }
         let replicas = self.replicas.len() as i64;
-        cost = cost.plus(Bound(replicas.into()).times(self.moves.service));
+        cost = cost.plus(SumBound(replicas.into()).times(self.moves.service));
         let farthest = self.moves.distance.iter().flatten().copied().max().unwrap_or(0);
-        cost = cost.plus(Bound(farthest.into()).times(self.moves.node).times(replicas));
+        cost = cost.plus(SumBound(farthest.into()).times(self.moves.node).times(replicas));
         let mut sizes = vec![0i64; self.services.len()];
         kinds().for_each(|kind| sizes[kind.service as usize] += 1);
         for (service, size) in self.services.iter().zip(sizes) {
             let steps = sum(service.even.iter().map(|even| even.step));
             cost = cost.plus(steps.times(size).times(size));
             let links = (service.near.len() + service.apart.len()) as i64 + 1;
-            Bound(replicas.into()).times(replicas).times(links).check("the number of pairs to keep near or apart")?;
+            SumBound(replicas.into())
+                .times(replicas)
+                .times(links)
+                .check("the number of pairs to keep near or apart")?;
         }
         cost.check("the cost")?;
         self.check_fill(&uses)
     }
 
     /// Returns the most of a resource that could be used on one node.
-    fn most_used(&self, resource: usize) -> Bound {
+    fn most_used(&self, resource: usize) -> SumBound {
         sum(self.replicas.iter().map(|replica| self.kinds[replica.kind as usize].need[resource]))
     }
 
     /// Checks the cost of fill. It grows with the square of the use, so the bound assumes that all replicas are on the smallest node.
-    fn check_fill(&self, uses: &[Bound]) -> Result<(), InvalidProblem> {
+    fn check_fill(&self, uses: &[SumBound]) -> Result<(), InvalidProblem> {
         if self.fill_scale == 0 || self.kinds.iter().all(|kind| kind.fill == 0) {
             return Ok(());
         }
-        let share = |(resource, used): (usize, &Bound)| {
+        let share = |(resource, used): (usize, &SumBound)| {
             let capacities = self.nodes.iter().map(|node| node.capacity[resource]);
             let least = capacities.filter(|capacity| *capacity > 0).min();
             least.map_or(0, |least| used.times(1_000_000).0 / i128::from(least) + 1)
         };
         // Each replica's share is the greatest over the resources. So the sum of all shares is at most the sum over all resources.
         let share: i128 = uses.iter().enumerate().map(share).fold(0, i128::saturating_add);
-        let share = Bound(share).check("the share of a node that is used")?;
-        let product = Bound(share.0.saturating_mul(share.0)).times(self.fill_scale.saturating_abs());
+        let share = SumBound(share).check("the share of a node that is used")?;
+        let product = SumBound(share.0.saturating_mul(share.0)).times(self.fill_scale.saturating_abs());
         let overflows = product.0 == i128::MAX || product.0 == i128::MIN;
         let cost = if overflows { i128::MAX } else { product.0 / 1_000_000_000_000 };
-        Bound(cost).check("the cost of fill").map(|_| ())
+        SumBound(cost).check("the cost of fill").map(|_| ())
     }
 }

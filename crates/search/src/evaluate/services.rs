@@ -22,7 +22,8 @@ impl View<'_> {
             found.push(Violation { rule: Rule::Limit { service: number, label: limit.label }, by });
         }
         for least in &service.min_domains {
-            let (size, placed) = (self.size(index), self.domains(index, least.label).len() as i64);
+            let size = self.size(index);
+            let placed = self.domains(index, least.label).len() as i64;
             let count = i64::from(least.count);
             let required = if placed == 0 {
                 0
@@ -66,7 +67,8 @@ impl View<'_> {
             pairs.extend(links.map(|link| (index.min(link.service), index.max(link.service), link.label)));
         }
         for (service, other, label) in pairs {
-            let (own, theirs) = (self.counts(service as usize, label), self.counts(other as usize, label));
+            let own = self.counts(service as usize, label);
+            let theirs = self.counts(other as usize, label);
             let by = if service == other {
                 own.into_values().map(|count| count * (count - 1) / 2).sum()
             } else {

@@ -104,10 +104,10 @@ fn stops_when_told_and_reports_what_it_found() {
     let asked = AtomicU32::new(0);
     let stop = || asked.fetch_add(1, Ordering::Relaxed) > 40;
     let effort = Effort { seed: 1, threads: 2, steps: None, stop: &stop, spent: None };
-    let mut told: Vec<Progress> = Vec::new();
-    let improved = improve(&problem, &[None; 4], &effort, &mut |progress| told.push(*progress)).unwrap();
+    let mut reported: Vec<Progress> = Vec::new();
+    let improved = improve(&problem, &[None; 4], &effort, &mut |progress| reported.push(*progress)).unwrap();
     assert_eq!(improved.cost.unplaced, 0);
-    assert!(told.windows(2).all(|pair| pair[1].cost < pair[0].cost && pair[1].steps > pair[0].steps));
+    assert!(reported.windows(2).all(|pair| pair[1].cost < pair[0].cost && pair[1].steps > pair[0].steps));
     assert!(improved.steps < 42 * 256, "{}", improved.steps);
 }
 

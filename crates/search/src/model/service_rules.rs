@@ -101,7 +101,8 @@ pub(super) fn all(problem: &Problem, sizes: &[u32], tallies: &mut Vec<(u32, u32)
         for skew in &service.max_skew {
             let tally = rules.tally(skew.label, tallies);
             let eligible = skew.domains.iter().copied().collect();
-            let (label, domains) = (skew.label, skew.domains.len() as u32);
+            let label = skew.label;
+            let domains = skew.domains.len() as u32;
             rules.skews.push(SkewRule { histogram: histograms, tally, label, skew: skew.skew, eligible, domains });
             histograms += 1;
         }

@@ -7,7 +7,8 @@ impl State<'_> {
     /// True if an unplaced replica can be put on the node without a new or a larger breach of a capacity or rule.
     pub fn admits(&self, replica: u32, node: u32) -> bool {
         let model = &*self.model;
-        let (kind, service) = (model.kind(replica), model.service(replica));
+        let kind = model.kind(replica);
+        let service = model.service(replica);
         let keys = &model.problem.kinds[kind].exclusive;
         model.allows(kind, node)
             && self.has_room(replica, node)
@@ -52,7 +53,8 @@ impl State<'_> {
         to: u32,
     ) -> Option<i64> {
         for limit in &rules.limits {
-            let (left, joined) = (model.domain(limit.label, from), model.domain(limit.label, to));
+            let left = model.domain(limit.label, from);
+            let joined = model.domain(limit.label, to);
             if joined == NO_DOMAIN || left != joined && self.tallies.get(limit.tally, joined) >= limit.bound {
                 return None;
             }
@@ -63,7 +65,8 @@ impl State<'_> {
             }
         }
         for least in &rules.min_domains {
-            let (left, joined) = (model.domain(least.label, from), model.domain(least.label, to));
+            let left = model.domain(least.label, from);
+            let joined = model.domain(least.label, to);
             let occupied = self.tallies.occupied(least.tally);
             // Most services are in more domains than they must be, which saves the exact check.
             if left == joined || occupied > least.bound {
@@ -76,7 +79,8 @@ impl State<'_> {
             }
         }
         for needed in &rules.needed_by {
-            let (left, joined) = (model.domain(needed.label, from), model.domain(needed.label, to));
+            let left = model.domain(needed.label, from);
+            let joined = model.domain(needed.label, to);
             if left != joined
                 && left != NO_DOMAIN
                 && self.tallies.get(needed.own, left) == 1
@@ -86,13 +90,15 @@ impl State<'_> {
             }
         }
         for apart in &rules.apart {
-            let (left, joined) = (model.domain(apart.label, from), model.domain(apart.label, to));
+            let left = model.domain(apart.label, from);
+            let joined = model.domain(apart.label, to);
             if joined != left && joined != NO_DOMAIN && self.tallies.get(apart.theirs, joined) > 0 {
                 return None;
             }
         }
         for together in &rules.together {
-            let (left, joined) = (model.domain(together.label, from), model.domain(together.label, to));
+            let left = model.domain(together.label, from);
+            let joined = model.domain(together.label, to);
             let occupied = self.tallies.occupied(together.tally);
             if joined == NO_DOMAIN
                 || left != joined && self.occupied_after(together.tally, left, joined) > occupied.max(1)
@@ -101,7 +107,8 @@ impl State<'_> {
             }
         }
         for skew in &rules.skews {
-            let (left, joined) = (model.domain(skew.label, from), model.domain(skew.label, to));
+            let left = model.domain(skew.label, from);
+            let joined = model.domain(skew.label, to);
             if joined == NO_DOMAIN {
                 return None;
             }
@@ -117,7 +124,8 @@ impl State<'_> {
         }
         let mut cost = 0;
         for even in &rules.evens {
-            let (left, joined) = (model.domain(even.label, from), model.domain(even.label, to));
+            let left = model.domain(even.label, from);
+            let joined = model.domain(even.label, to);
             if left != joined {
                 let others = |domain, itself| match domain {
                     NO_DOMAIN => i64::from(rules.size),

@@ -11,14 +11,16 @@ impl State<'_> {
     #[inline]
     pub(crate) fn chain_if<const STRICT: bool>(&self, first: u32, second: u32, to: u32) -> Option<i64> {
         let model = &*self.model;
-        let (one, two) = (self.place[first as usize], self.place[second as usize]);
+        let one = self.place[first as usize];
+        let two = self.place[second as usize];
         if one as usize >= model.nodes || two as usize >= model.nodes || one == two || to == one || to == two {
             return None;
         }
         if STRICT && !(self.has_room_instead(first, second, two) && self.has_room(second, to)) {
             return None;
         }
-        let (kind, other_kind) = (model.kind(first), model.kind(second));
+        let kind = model.kind(first);
+        let other_kind = model.kind(second);
         if !model.allows(kind, two) || !model.allows(other_kind, to) {
             return None;
         }
@@ -29,8 +31,10 @@ impl State<'_> {
                 return None;
             }
         }
-        let (service, other) = (model.service(first), model.service(second));
-        let (away, other_away) = (self.away_change(first, one, two), self.away_change(second, two, to));
+        let service = model.service(first);
+        let other = model.service(second);
+        let away = self.away_change(first, one, two);
+        let other_away = self.away_change(second, two, to);
         let mut cost = if service == other {
             // To the rules of the service, this looks like one replica that goes all the way.
             self.service_shift(model, &model.rules[service], service, one, to)?
@@ -44,7 +48,8 @@ impl State<'_> {
                 + self.service_shift(model, &model.rules[other], other, two, to)?
                 + model.service_move * self.move_counts.change_of_two((service, away), (other, other_away))
         };
-        let (need, others) = (model.need(kind), model.need(other_kind));
+        let need = model.need(kind);
+        let others = model.need(other_kind);
         let fill = self.fill_change(two, Some(kind), Some(other_kind));
         cost += self.node_cost_with(two, |r| need[r] - others[r], fill) - self.node_cost[two as usize];
         let fill = self.fill_change(one, None, Some(kind));

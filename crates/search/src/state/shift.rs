@@ -9,7 +9,8 @@ impl State<'_> {
             return None;
         }
         let model = &*self.model;
-        let (kind, service) = (model.kind(replica), model.service(replica));
+        let kind = model.kind(replica);
+        let service = model.service(replica);
         let need = model.need(kind);
         let mut cost = self.joining_cost(&model.rules[service], to);
         cost +=
@@ -31,7 +32,8 @@ impl State<'_> {
         if from as usize >= model.nodes || from == to || STRICT && !self.has_room(replica, to) {
             return None;
         }
-        let (kind, service) = (model.kind(replica), model.service(replica));
+        let kind = model.kind(replica);
+        let service = model.service(replica);
         if !model.allows(kind, to) {
             return None;
         }

@@ -11,7 +11,8 @@ impl State<'_> {
     #[inline]
     pub(crate) fn swap_if<const STRICT: bool>(&self, first: u32, second: u32) -> Option<i64> {
         let model = &*self.model;
-        let (one, two) = (self.place[first as usize], self.place[second as usize]);
+        let one = self.place[first as usize];
+        let two = self.place[second as usize];
         if one as usize >= model.nodes || two as usize >= model.nodes || one == two {
             return None;
         }
@@ -19,15 +20,18 @@ impl State<'_> {
         if STRICT && !has_room() {
             return None;
         }
-        let (kind, other_kind) = (model.kind(first), model.kind(second));
+        let kind = model.kind(first);
+        let other_kind = model.kind(second);
         if !model.allows(kind, two) || !model.allows(other_kind, one) {
             return None;
         }
         if model.exclusive && !(self.has_keys(kind, other_kind, two) && self.has_keys(other_kind, kind, one)) {
             return None;
         }
-        let (service, other) = (model.service(first), model.service(second));
-        let (away, other_away) = (self.away_change(first, one, two), self.away_change(second, two, one));
+        let service = model.service(first);
+        let other = model.service(second);
+        let away = self.away_change(first, one, two);
+        let other_away = self.away_change(second, two, one);
         let mut cost = if service == other {
             // Replicas of one service count alike, so nothing changes for its rules. Only the number of moved replicas can change.
             model.service_move * self.move_counts.change(service, away + other_away)
@@ -40,7 +44,8 @@ impl State<'_> {
                 + self.service_shift(model, &model.rules[other], other, two, one)?
                 + model.service_move * self.move_counts.change_of_two((service, away), (other, other_away))
         };
-        let (need, others) = (model.need(kind), model.need(other_kind));
+        let need = model.need(kind);
+        let others = model.need(other_kind);
         let fill = self.fill_change(two, Some(kind), Some(other_kind));
         cost += self.node_cost_with(two, |r| need[r] - others[r], fill) - self.node_cost[two as usize];
         let fill = self.fill_change(one, Some(other_kind), Some(kind));

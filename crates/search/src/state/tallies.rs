@@ -24,7 +24,8 @@ impl Tallies {
     /// Creates empty tallies. `sizes` has the number of domains and of replicas of each.
     pub(crate) fn new(sizes: impl Iterator<Item = (u32, u32)> + Clone) -> Self {
         let whole: usize = sizes.clone().map(|(domains, _)| domains as usize).sum();
-        let (mut dense, mut sparse) = (0, 0);
+        let mut dense = 0;
+        let mut sparse = 0;
         let mut tables = Vec::new();
         for (domains, replicas) in sizes {
             let slots = (2 * replicas as usize + 2).next_power_of_two();

@@ -156,7 +156,8 @@ impl AgentClient {
 
     /// Converts the agent's error answer into this server's own.
     async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> Failure {
-        let (status, node) = (answer.status(), &self.node);
+        let status = answer.status();
+        let node = &self.node;
         if status == StatusCode::METHOD_NOT_ALLOWED {
             return self.outdated();
         }

@@ -24,7 +24,7 @@ use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
 use crate::leading::Leading;
 use crate::packages::PackageKeeper;
-use crate::roster::{Introduced, Roster};
+use crate::roster::{PeerReports, Roster};
 use crate::vault::Vault;
 
 /// The data that all request handlers share.
@@ -43,7 +43,7 @@ pub(crate) struct App {
     /// The list of the servers; `None` without TLS, and for a moment at the start.
     pub(crate) roster: watch::Receiver<Option<Arc<Roster>>>,
     /// The servers that this one only knows from other servers.
-    pub(crate) introduced: Arc<Introduced>,
+    pub(crate) peer_reports: Arc<PeerReports>,
     /// The vault, which opens secrets.
     pub(crate) vault: Arc<Vault>,
     /// The packages of programs.

@@ -19,7 +19,7 @@ const HASH: usize = 32;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
+struct PeersQuery {
     hash: String,
 }
 
@@ -30,7 +30,7 @@ pub(crate) async fn peers(
     uri: Uri,
 ) -> Result<Json<ClosurePeers>, Failure> {
     let node = name(&node)?;
-    let Asked { hash } = watch::query(&uri)?;
+    let PeersQuery { hash } = watch::query(&uri)?;
     if hash.len() != HASH || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
         let message = format!("{hash:?} is not a store path's hash; write the first {HASH} characters of its name");
         return Err(Failure::invalid(message));

@@ -24,7 +24,8 @@ pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Answ
         }
     };
     watch.until(&app, IndexSource::StateAndObservations, index).await?;
-    let (read, servers) = (Read::after_wait(&app, watch.stale).await, app.servers());
+    let read = Read::after_wait(&app, watch.stale).await;
+    let servers = app.servers();
     let stale = read.stale;
     let look = move |state: &_, seen: Option<&_>| match seen {
         Some(seen) => Some(Status { stale, ..view::status(state, seen, servers) }),

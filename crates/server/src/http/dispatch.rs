@@ -158,7 +158,7 @@ async fn leaders_answer(
         }
         if Instant::now() >= until {
             let unknown = lost.filter(|_| operation.is_write);
-            return unknown.ok_or_else(|| Failure::leaderless(&app.introduced.silent()));
+            return unknown.ok_or_else(|| Failure::leaderless(&app.peer_reports.silent()));
         }
     }
 }

@@ -79,9 +79,11 @@ async fn until(
     longest: Duration,
     is_news: impl Fn(&EndpointCatalog) -> bool,
 ) -> Result<Arc<EndpointCatalog>, Failure> {
-    let (first, until) = (Instant::now() + FIRST, Instant::now() + longest);
+    let first = Instant::now() + FIRST;
+    let until = Instant::now() + longest;
     let mut catalogs = app.cataloguer.subscribe();
-    let (mut leader, mut ends) = (app.group.leader(), app.ends.clone());
+    let mut leader = app.group.leader();
+    let mut ends = app.ends.clone();
     loop {
         let catalog = catalogs.borrow_and_update().clone();
         let deadline = match catalog {

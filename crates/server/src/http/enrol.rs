@@ -5,7 +5,7 @@ use axum::extract::State;
 use icefield_api::{EnrolAnswer, EnrolRequest, ErrorCode, RenewAnswer, RenewRequest, SCHEMA};
 use icefield_cluster::Command;
 use icefield_cluster::State as Agreed;
-use icefield_cluster::access::Presented;
+use icefield_cluster::access::Credentials;
 use icefield_cluster::state::{Author, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep};
 use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
 use icefield_spec::{Revision, Timestamp};
@@ -26,7 +26,8 @@ pub(crate) async fn enrol(
     let EnrolRequest { token, request, identity } = body.parse().await?;
     let token: JoinToken =
         token.parse().map_err(|error| Failure::new(ErrorCode::Unauthenticated, format!("{error}")))?;
-    let (hash, now) = (Revision::of(&request), app.clock.now());
+    let hash = Revision::of(&request);
+    let now = app.clock.now();
     let state = app.state().await?;
     let record = state.trust.joining(&token, hash, now).map_err(Refusal::from)?;
     if record.used.is_none() {
@@ -54,7 +55,7 @@ pub(crate) async fn renew(
     body: JsonBody<RenewRequest>,
 ) -> Result<Json<RenewAnswer>, Failure> {
     let RenewRequest { bundle: has, request } = body.parse().await?;
-    let Presented::Certificate { identity, authority, starts: shown, key } = sender.presented else {
+    let Credentials::Certificate { identity, authority, starts: shown, key } = sender.presented else {
         return Err(Failure::invalid("only who has a certificate can have it renewed"));
     };
     let now = app.clock.now();
@@ -74,7 +75,8 @@ pub(crate) async fn renew(
         settle(app.group.try_propose(&proposal).await?)?;
     }
     let state = app.group.state().await;
-    let (bundle, revoked) = (bundle(&state.trust)?, state.trust.revoked.clone());
+    let bundle = bundle(&state.trust)?;
+    let revoked = state.trust.revoked.clone();
     Ok(Json(RenewAnswer { schema: SCHEMA, chain, bundle, revoked }))
 }
 

@@ -63,7 +63,8 @@ impl Failure {
     pub(crate) fn leaderless(silent: &[String]) -> Self {
         let mut failure = Self::not_leader();
         if !silent.is_empty() {
-            let (names, verb) = (silent.join(", "), if silent.len() == 1 { "does" } else { "do" });
+            let names = silent.join(", ");
+            let verb = if silent.len() == 1 { "does" } else { "do" };
             failure.body.message = format!(
                 "the servers have no leader: {names} {verb} not answer, and more than half of the servers must"
             );

@@ -9,7 +9,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use icefield_api::{BodySize, ErrorBody, Operation, RequestKind, TrustRevisions};
 use icefield_cluster::State as Agreed;
-use icefield_cluster::access::{Caller, Denied, Peer, Presented, allows};
+use icefield_cluster::access::{Caller, Credentials, Denied, Peer, allows};
 use icefield_cluster::state::Author;
 use icefield_pki::Identity;
 
@@ -35,7 +35,7 @@ pub(crate) async fn front(
     next: Next,
 ) -> Response {
     let shows_nothing =
-        peer(request.extensions()).presented == Presented::Nothing && token(request.headers()).is_none();
+        peer(request.extensions()).presented == Credentials::Nothing && token(request.headers()).is_none();
     let authorization = request.headers().get(AUTHORIZATION).cloned();
     let nobody = Caller::Nobody("there is neither a token nor a certificate");
     let admitted = if shows_nothing { allows(&nobody, operation.access, None) } else { Ok(()) };
@@ -52,7 +52,7 @@ pub(crate) async fn front(
         }
     }
     if let Some(token) = authorization.as_ref().and_then(bearer) {
-        token_end::tell(&app, token, response.headers_mut()).await;
+        token_end::add_header(&app, token, response.headers_mut()).await;
     }
     response
 }
@@ -130,7 +130,8 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
 
 /// Identifies the sender of a request, and checks its permission.
 fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) -> Result<Sender, Box<(Denied, Author)>> {
-    let (now, path) = (app.clock.now(), parts.uri.path());
+    let now = app.clock.now();
+    let path = parts.uri.path();
     let Peer { from, presented } = Arc::unwrap_or_clone(original_sender(app, state, parts));
     let caller = Caller::of(&state.trust, &presented, token(&parts.headers), now);
     let author = Author {
@@ -149,9 +150,9 @@ fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
 
 /// Returns the caller's name for the audit log. For an unrecognised caller, it includes the identity that its
 /// certificate claims.
-fn who(caller: &Caller, presented: &Presented) -> String {
+fn who(caller: &Caller, presented: &Credentials) -> String {
     match (caller, presented) {
-        (Caller::Nobody(_), Presented::Certificate { identity, .. }) => format!("nobody (claims to be {identity})"),
+        (Caller::Nobody(_), Credentials::Certificate { identity, .. }) => format!("nobody (claims to be {identity})"),
         _ => caller.to_string(),
     }
 }
@@ -175,7 +176,7 @@ fn audit_refusal(app: &Arc<App>, message: &str, author: Author) {
 
 /// Returns the other end of the connection, as it was identified when the connection was accepted.
 fn peer(extensions: &axum::http::Extensions) -> Arc<Peer> {
-    let unknown = || Arc::new(Peer { from: "unknown".into(), presented: Presented::Nothing });
+    let unknown = || Arc::new(Peer { from: "unknown".into(), presented: Credentials::Nothing });
     extensions.get().map_or_else(unknown, Arc::clone)
 }
 
@@ -186,16 +187,16 @@ pub(super) fn original_sender(app: &App, state: &Agreed, parts: &Parts) -> Arc<P
     if !parts.headers.contains_key(FORWARDED) || !is_server(app, state, &peer.presented) {
         return peer;
     }
-    let told = parts.headers.get(PEER).and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
-    told.map_or(peer, Arc::new)
+    let claimed = parts.headers.get(PEER).and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
+    claimed.map_or(peer, Arc::new)
 }
 
 /// Returns true if the other end is one of the group's servers.
-fn is_server(app: &App, state: &Agreed, presented: &Presented) -> bool {
+fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> bool {
     match presented {
-        Presented::Plain => state.trust.is_empty(),
-        Presented::Nothing => false,
-        Presented::Certificate { identity, starts, key, .. } => match identity {
+        Credentials::Plain => state.trust.is_empty(),
+        Credentials::Nothing => false,
+        Credentials::Certificate { identity, starts, key, .. } => match identity {
             Identity::Server(name) => state.trust.admits(identity, *starts, *key) && app.is_member(name),
             Identity::Node(_) => false,
         },
@@ -205,18 +206,18 @@ fn is_server(app: &App, state: &Agreed, presented: &Presented) -> bool {
 /// Returns true if the other end may send Raft messages to this server.
 pub(crate) async fn may_be_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
     match &peer(extensions).presented {
-        Presented::Plain => app.keyring.is_none(),
-        Presented::Certificate { identity: Identity::Server(name), starts, key: key @ Some(_), .. } => {
-            app.introduced.may_speak(&app.group, name, *starts, *key).await
+        Credentials::Plain => app.keyring.is_none(),
+        Credentials::Certificate { identity: Identity::Server(name), starts, key: key @ Some(_), .. } => {
+            app.peer_reports.may_speak(&app.group, name, *starts, *key).await
         }
-        Presented::Certificate { .. } | Presented::Nothing => false,
+        Credentials::Certificate { .. } | Credentials::Nothing => false,
     }
 }
 
 /// Encodes the sender of a request for the server that it is forwarded to.
 pub(crate) fn sender_header(parts: &Parts) -> Option<HeaderValue> {
-    let told = serde_json::to_vec(&*peer(&parts.extensions)).ok()?;
-    HeaderValue::from_bytes(&told).ok()
+    let claimed = serde_json::to_vec(&*peer(&parts.extensions)).ok()?;
+    HeaderValue::from_bytes(&claimed).ok()
 }
 
 pub(super) fn token(headers: &HeaderMap) -> Option<&str> {

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
 use icefield_api::{Operation, RequestKind};
-use icefield_cluster::access::{Caller, Presented, allows};
+use icefield_cluster::access::{Caller, Credentials, allows};
 use icefield_raft::Leader;
 
 use super::app::App;
@@ -25,7 +25,7 @@ use super::sender::Sender;
 /// most and only for their own data, so they are checked once more when there is an answer.
 pub(crate) struct LongRequest {
     app: Arc<App>,
-    presented: Presented,
+    presented: Credentials,
     token: Option<String>,
     operation: &'static Operation,
     node: Option<String>,

@@ -47,7 +47,8 @@ pub(crate) async fn node(
 /// Previews a drain of a node, or reports the rest of one that is in progress.
 pub(crate) async fn drain(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Json<DrainReport>, Failure> {
     let node = name(&node)?;
-    let (state, now) = (app.state().await?, app.clock.now());
+    let state = app.state().await?;
+    let now = app.clock.now();
     let absent = absent(&node);
     let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::drain_report(state, seen, &node, now))
@@ -170,6 +171,7 @@ async fn reply(
     let state = app.group.state().await;
     let generation = state.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
     let endpoints = app.leading.look(|seen| view::changed_endpoints(&state, seen, known)).await?;
-    let (trust, servers) = (state.trust.mark, app.roster.borrow().as_ref().map(|roster| roster.revision));
+    let trust = state.trust.mark;
+    let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
     Ok(HeartbeatReply { generation, every, lease, fence, unknown: false, endpoints, trust, servers })
 }

@@ -38,7 +38,8 @@ pub(crate) async fn receive(
 ) -> Result<Json<PackageProgress>, Failure> {
     let PartQuery { at, size } = query(&uri)?;
     let path: StorePath = package.parse().map_err(|_| Failure::invalid(format!("{package:?} is not a package")))?;
-    let (packages, hash) = (app.packages.packages().clone(), path.hash());
+    let packages = app.packages.packages().clone();
+    let hash = path.hash();
     let received = blocking(move || packages.receive(&path, size, at, &part)).await??;
     let stored = received == size && app.packages.is_stored(hash).await;
     Ok(Json(PackageProgress { schema: SCHEMA, received, stored }))

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_cluster::access::{Caller, Presented};
+use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::TrustStep;
 use icefield_cluster::{Command, State};
 
@@ -10,14 +10,15 @@ use super::sender::Sender;
 /// Records the key of a machine that has just been let in, if the state does not have the key yet. That happens once
 /// for a machine that joined before keys were recorded, or before the cluster was restored.
 pub(crate) fn record_key(app: &Arc<App>, state: &State, sender: &Sender) {
-    let Presented::Certificate { identity, key: Some(key), .. } = &sender.presented else { return };
+    let Credentials::Certificate { identity, key: Some(key), .. } = &sender.presented else { return };
     // Machines that were replaced can still call the operations that are open to everyone. Their keys must not be
     // recorded.
     if !matches!(sender.caller, Caller::Node(_) | Caller::Server(_)) || !state.trust.lacks_key(identity) {
         return;
     }
     let step = TrustStep::Pin { identity: identity.clone(), key: *key };
-    let (app, command) = (Arc::clone(app), Command::Trust { at: app.clock.now(), step });
+    let command = Command::Trust { at: app.clock.now(), step };
+    let app = Arc::clone(app);
     tokio::spawn(async move {
         if let Err(error) = app.group.propose(command).await {
             tracing::debug!(%error, "a machine's key is not recorded yet; it is when the machine is heard of again");

@@ -100,11 +100,11 @@ pub(crate) fn add_age_header(stale: Option<Stale>, mut response: Response) -> Re
 /// handler.
 pub(crate) fn is_stale(method: &Method, uri: &Uri) -> bool {
     #[derive(Deserialize)]
-    struct Wanted {
+    struct StaleQuery {
         #[serde(default)]
         stale: bool,
     }
-    method.is_safe() && Query::<Wanted>::try_from_uri(uri).is_ok_and(|query| query.0.stale)
+    method.is_safe() && Query::<StaleQuery>::try_from_uri(uri).is_ok_and(|query| query.0.stale)
 }
 
 #[cfg(test)]

@@ -32,9 +32,11 @@ pub(crate) async fn look(
     let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
         return Err(conflict("a better layout is being looked for already; try again when that is done"));
     };
-    let (state, ends) = (app.state().await?, app.ends.clone());
+    let state = app.state().await?;
+    let ends = app.ends.clone();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let (start, time) = (Instant::now(), Duration::from_secs(seconds));
+    let start = Instant::now();
+    let time = Duration::from_secs(seconds);
     let proposal = blocking(move || {
         // The lock is held until the search has ended, even if the client has gone.
         let _search_lock = search_lock;

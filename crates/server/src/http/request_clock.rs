@@ -5,12 +5,12 @@ use icefield_spec::Timestamp;
 /// previous leader's forgets nothing early.
 #[derive(Debug, Default)]
 pub(crate) struct RequestClock {
-    begin: Option<Begin>,
+    begin: Option<TermStart>,
 }
 
 /// The first date of a term.
 #[derive(Debug, Clone, Copy)]
-struct Begin {
+struct TermStart {
     term: u64,
     date: Timestamp,
     /// Time when `date` was given, by this server's clock.
@@ -29,7 +29,7 @@ impl RequestClock {
     pub(crate) fn begin(&mut self, term: u64, newest: Option<Timestamp>, now: Timestamp) -> Timestamp {
         self.date(term, now).unwrap_or_else(|| {
             let date = newest.unwrap_or(now);
-            self.begin = Some(Begin { term, date, at: now });
+            self.begin = Some(TermStart { term, date, at: now });
             date
         })
     }

@@ -10,7 +10,7 @@ use icefield_api::{
 };
 use icefield_cluster::State as Agreed;
 use icefield_cluster::access::{Caller, NewSecretRead};
-use icefield_cluster::state::{Author, Missing, SecretId, SecretStep, Version};
+use icefield_cluster::state::{Author, MissingSecret, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, view};
 use icefield_spec::{Name, ResolvedSpec, SecretVersion, Spec};
 use icefield_vault::{ClusterKey, PublicKey, VaultError};
@@ -107,7 +107,7 @@ fn check_users(state: &Agreed, id: &SecretId) -> Result<(), Failure> {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Removal {
+struct SecretRemoval {
     #[serde(default)]
     namespace: Option<Name>,
     #[serde(default)]
@@ -121,7 +121,7 @@ pub(crate) async fn remove(
     uri: Uri,
     write: Write,
 ) -> Result<Json<SecretList>, Failure> {
-    let Removal { namespace, force } = query(&uri)?;
+    let SecretRemoval { namespace, force } = query(&uri)?;
     let id = SecretId { namespace, name: name(&secret)? };
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
@@ -234,7 +234,7 @@ pub(crate) fn resolved(state: &Agreed, spec: Spec, namespaces: &BTreeSet<Name>) 
         1 => "the spec names a secret that is not there".to_owned(),
         count => format!("the spec names {count} secrets that are not there"),
     };
-    let details = missing.iter().map(Missing::to_string).collect();
+    let details = missing.iter().map(MissingSecret::to_string).collect();
     Err(ErrorBody { code: ErrorCode::UnknownSecret, message, details }.into())
 }
 

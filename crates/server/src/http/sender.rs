@@ -1,6 +1,6 @@
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use icefield_cluster::access::{Caller, Presented};
+use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::Author;
 
 use super::failure::Failure;
@@ -11,7 +11,7 @@ pub(crate) struct Sender {
     /// The sender's identity.
     pub(crate) caller: Caller,
     /// The credentials of its connection.
-    pub(crate) presented: Presented,
+    pub(crate) presented: Credentials,
     /// The sender as the audit log shows it.
     pub(crate) author: Author,
 }

@@ -9,7 +9,7 @@ use hyper::service::Service;
 use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
 use icefield_client::Keyring;
-use icefield_cluster::access::{Peer, Presented};
+use icefield_cluster::access::{Credentials, Peer};
 use icefield_listen::{Answers, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
 use icefield_pki::Identity;
 use tokio::net::TcpListener;
@@ -43,7 +43,7 @@ pub(crate) async fn serve(
     mut ends: watch::Receiver<bool>,
 ) {
     let security = keyring.clone().map_or(Security::Plain, Security::Keyring);
-    let host = Arc::new(Front { keyring, router });
+    let host = Arc::new(RouterService { keyring, router });
     icefield_listen::serve(listener, security, LIMITS, host, async {
         // If the sender was dropped, the server is stopping too.
         drop(ends.wait_for(|ends| *ends).await);
@@ -52,7 +52,7 @@ pub(crate) async fn serve(
 }
 
 /// Passes the requests of all connections to the router.
-struct Front {
+struct RouterService {
     /// Knows which certificates were revoked; `None` without TLS.
     keyring: Option<Keyring>,
     router: Router,
@@ -66,14 +66,14 @@ struct Requests {
     router: TowerToHyperService<Router>,
 }
 
-impl Host for Front {
+impl Host for RouterService {
     type Body = Body;
 
     fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
         let presented = match &chain {
-            Some(chain) => Presented::from(chain),
-            None if self.keyring.is_none() => Presented::Plain,
-            None => Presented::Nothing,
+            Some(chain) => Credentials::from(chain),
+            None if self.keyring.is_none() => Credentials::Plain,
+            None => Credentials::Nothing,
         };
         // The certificate of a removed machine remains valid until it expires, but must not get a slot that is kept
         // for known machines.

@@ -83,7 +83,7 @@ pub(crate) async fn relocate(
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Removal {
+struct ServerRemoval {
     #[serde(default)]
     force: bool,
 }
@@ -99,7 +99,7 @@ pub(crate) async fn remove(
     uri: Uri,
     write: Write,
 ) -> Result<Json<Servers>, Failure> {
-    let Removal { force } = query(&uri)?;
+    let ServerRemoval { force } = query(&uri)?;
     let state = app.state().await?;
     let has_begun = app.previous_outcome(&write, &state).is_some();
     let notes = vec![(EventKind::Trust, format!("server {server}"), "is removed".to_owned())];

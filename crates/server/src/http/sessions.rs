@@ -67,7 +67,7 @@ async fn leaders_answer(
     match leader {
         Leader::Me(_) => Ok(guard(app, operation, request, next).await),
         _ if request.headers().contains_key(FORWARDED) => Err(Failure::not_leader()),
-        Leader::Nobody => Err(Failure::leaderless(&app.introduced.silent())),
+        Leader::Nobody => Err(Failure::leaderless(&app.peer_reports.silent())),
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();
             let body = reqwest::Body::wrap_stream(body.into_data_stream());

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 /// Decides when to log that another server does not answer, and that it answers again: only once each, although the
 /// server is asked several times a second.
 #[derive(Debug, Default)]
-pub(super) struct SilenceLog(Mutex<BTreeMap<String, Silent>>);
+pub(super) struct SilenceLog(Mutex<BTreeMap<String, SilentPeer>>);
 
 #[derive(Debug)]
-struct Silent {
+struct SilentPeer {
     since: Instant,
-    is_told: bool,
+    is_logged: bool,
 }
 
 impl SilenceLog {
@@ -20,15 +20,15 @@ impl SilenceLog {
     /// Records that `server` has answered. Returns true if its silence was logged.
     pub(super) fn answered(&self, server: &str) -> bool {
         let mut silent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        silent.remove(server).is_some_and(|silent| silent.is_told)
+        silent.remove(server).is_some_and(|silent| silent.is_logged)
     }
 
     /// Records at `now` that `server` has not answered. Returns true if that must be logged.
     pub(super) fn missed(&self, server: &str, now: Instant) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let silent = all.entry(server.to_owned()).or_insert(Silent { since: now, is_told: false });
-        let is_news = !silent.is_told && now.duration_since(silent.since) >= Self::PATIENCE;
-        silent.is_told |= is_news;
+        let silent = all.entry(server.to_owned()).or_insert(SilentPeer { since: now, is_logged: false });
+        let is_news = !silent.is_logged && now.duration_since(silent.since) >= Self::PATIENCE;
+        silent.is_logged |= is_news;
         is_news
     }
 }
@@ -44,8 +44,8 @@ mod tests {
         assert!(!silence.answered("s1"));
         assert!(!silence.missed("s1", start) && !silence.missed("s1", after(2)));
         assert!(!silence.answered("s1"), "it was short");
-        let told: Vec<u64> = (3..60).filter(|seconds| silence.missed("s1", after(*seconds))).collect();
-        assert_eq!(told, [6]);
+        let reported: Vec<u64> = (3..60).filter(|seconds| silence.missed("s1", after(*seconds))).collect();
+        assert_eq!(reported, [6]);
         assert!(silence.answered("s1") && !silence.answered("s1"));
         assert!(!silence.missed("s1", after(60)), "another one begins");
     }

@@ -9,7 +9,7 @@ use icefield_api::{
     UnplacedReplica,
 };
 use icefield_cluster::access::check_overreach;
-use icefield_cluster::state::{Expected, MOVABLE, Outdated, Refusal, ago};
+use icefield_cluster::state::{ExpectedState, MOVABLE, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, SETTINGS_SCHEMA};
 use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
@@ -108,7 +108,7 @@ pub(crate) async fn apply(
                 }
                 // The state checks this once more, because something may change in between.
                 let basis = |expect: &PlanBasis| expect.plan.map(|_| state.basis);
-                let asked = expect.map(|expect| Expected { spec: expect.spec, basis: basis(&expect) });
+                let asked = expect.map(|expect| ExpectedState { spec: expect.spec, basis: basis(&expect) });
                 let expect = asked.or_else(|| expected_state(&state, &spec, &namespaces));
                 match state.outdated(app.clock.now(), &spec, expect) {
                     Some(outdated) => Applied::Outdated(outdated),
@@ -227,7 +227,7 @@ fn check_volumes(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Fai
 
 /// Returns the spec and the placement that must still be current when the command is applied, if the checks above
 /// depend on them.
-fn expected_state(state: &icefield_cluster::State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Option<Expected> {
+fn expected_state(state: &icefield_cluster::State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Option<ExpectedState> {
     let moves = state.spec.as_deref().is_some_and(|before| {
         let mut services = spec.services.iter();
         services
@@ -237,7 +237,7 @@ fn expected_state(state: &icefield_cluster::State, spec: &Spec, namespaces: &BTr
     let in_force = state.history.back().map(|entry| entry.revision);
     // If a service changes its namespace, the placement matters too: until then, a replica may get volumes in the old
     // namespace.
-    depends.then(|| Expected { spec: in_force, basis: moves.then_some(state.basis) })
+    depends.then(|| ExpectedState { spec: in_force, basis: moves.then_some(state.basis) })
 }
 
 /// Refuses a plan that would be different now, and says what has happened since it was made.
@@ -248,7 +248,7 @@ fn check_plan(
     now: Timestamp,
 ) -> Result<(), Failure> {
     /// The maximum number of events in the answer.
-    const TOLD: usize = 10;
+    const MAX_EVENTS: usize = 10;
     // If another spec is in force, the state itself refuses the command.
     let is_in_force = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
     let Some(expect) = expect.filter(is_in_force) else { return Ok(()) };
@@ -258,7 +258,7 @@ fn check_plan(
     }
     let matters = |kind| matches!(kind, EventKind::Node | EventKind::Placement | EventKind::Rollout);
     let since = state.events.iter().rev().take_while(|event| event.number > expect.event);
-    let since = since.filter(|event| matters(event.kind())).take(TOLD);
+    let since = since.filter(|event| matters(event.kind())).take(MAX_EVENTS);
     let mut lines: Vec<String> =
         since.map(|event| format!("{}: {} ({})", event.subject(), event.message(), ago(now, event.at))).collect();
     lines.reverse();

@@ -5,7 +5,7 @@ use icefield_pki::UserToken;
 use super::app::App;
 
 /// Adds a header that says when the request's token expires, if that is soon.
-pub(crate) async fn tell(app: &App, token: &str, headers: &mut HeaderMap) {
+pub(crate) async fn add_header(app: &App, token: &str, headers: &mut HeaderMap) {
     let Ok(token) = token.parse::<UserToken>() else { return };
     let now = app.clock.now();
     let ends = app.group.state().await.trust.user_token_ends(&token, now);

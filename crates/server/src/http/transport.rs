@@ -39,7 +39,9 @@ impl HttpTransport {
 
 impl Transport for HttpTransport {
     fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (http, to, silence) = (self.http.client(), message.to.clone(), Arc::clone(&self.silence));
+        let http = self.http.client();
+        let to = message.to.clone();
+        let silence = Arc::clone(&self.silence);
         Box::pin(async move {
             let answer = Self::send(http, message, patience).await;
             match &answer {

@@ -45,7 +45,8 @@ pub(crate) async fn rotate(
     JsonWrite(write, body): JsonWrite<RotateRequest>,
 ) -> Result<Json<CaStatus>, Failure> {
     let RotateRequest { finish, spread } = body.parse().await?;
-    let (state, now) = (app.state().await?, app.clock.now());
+    let state = app.state().await?;
+    let now = app.clock.now();
     let step = match (finish, state.trust.phase) {
         (true, Some(phase)) => {
             TrustStep::Advance { phase, without: state.trust.waits_for().into_iter().cloned().collect() }
@@ -158,7 +159,8 @@ pub(crate) async fn admin_token(
         let step = match state.trust.users.get(&name) {
             None => {
                 let by = write.author().map_or_else(String::new, |author| author.who);
-                let (role, namespaces) = (Role::Admin, Default::default());
+                let role = Role::Admin;
+                let namespaces = Default::default();
                 let record = UserRecord { role, namespaces, secrets: vec![token], created: at, by };
                 TrustStep::CreateUser { name: name.clone(), record }
             }
@@ -188,14 +190,14 @@ pub(crate) async fn revoke_token(
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct After {
+struct AuditQuery {
     #[serde(default)]
     after: u64,
 }
 
 /// Returns the audit log.
 pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<AuditLog>, Failure> {
-    let After { after } = query(&uri)?;
+    let AuditQuery { after } = query(&uri)?;
     let state = app.state().await?;
     let entries = state.audit.after(after).map(|entry| AuditEntry::clone(entry)).collect();
     Ok(Json(AuditLog { schema: SCHEMA, entries }))

@@ -49,11 +49,13 @@ pub(crate) async fn cancel(
     JsonWrite(write, body): JsonWrite<VolumeRelease>,
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeRelease { owner } = body.parse().await?;
-    let (state, replica) = (app.state().await?, replica(&owner));
+    let state = app.state().await?;
+    let replica = replica(&owner);
     let Some(one) = state.moves.get(&replica) else {
         return Err(Failure::not_found(format!("no volumes of {owner} are moving")));
     };
-    let (folder, reason) = (one.folder.clone(), MoveEnd::Cancelled);
+    let folder = one.folder.clone();
+    let reason = MoveEnd::Cancelled;
     let step = VolumeStep::Abandon { replica, folder, reason, copied: false };
     app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))
@@ -74,7 +76,8 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
         let message = "a server still runs an earlier version, which cannot move volumes; upgrade all of them first";
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
-    let (whose, to) = (owner.clone(), node.clone());
+    let whose = owner.clone();
+    let to = node.clone();
     let look =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
     let MovableVolumes { replica, from, folder } = app.look(Arc::clone(&state), look).await?.map_err(Failure::from)?;

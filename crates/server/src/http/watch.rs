@@ -58,17 +58,19 @@ impl Watch {
     {
         let Some(after) = self.after else { return Ok(()) };
         let until = Instant::now() + self.longest();
-        let (mut changes, mut sightings) = (app.group.changes(), app.leading.sightings());
-        let (mut leader, mut ends) = (app.group.leader(), app.ends.clone());
+        let mut changes = app.group.changes();
+        let mut observation_changes = app.leading.observation_changes();
+        let mut leader = app.group.leader();
+        let mut ends = app.ends.clone();
         loop {
             changes.borrow_and_update();
-            sightings.borrow_and_update();
+            observation_changes.borrow_and_update();
             if index().await? > after {
                 return Ok(());
             }
             tokio::select! {
                 _ = changes.changed() => {}
-                _ = sightings.changed(), if source == IndexSource::StateAndObservations => {}
+                _ = observation_changes.changed(), if source == IndexSource::StateAndObservations => {}
                 _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))), if !self.stale => {
                     return Err(Failure::not_leader());
                 }

@@ -44,7 +44,8 @@ impl<S: Send + Sync> FromRequest<S> for Write {
     type Rejection = Failure;
 
     async fn from_request(request: Request, app: &S) -> Result<Self, Failure> {
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let author = request.extensions().get::<Sender>().map(|sender| sender.author.clone());
         let key = request.headers().get(KEY).cloned();
         let key = key.ok_or_else(|| Failure::invalid("a request that changes something needs an idempotency key"))?;

@@ -47,7 +47,8 @@ impl PackageKeeper {
 
     /// Fetches missing packages and removes old ones, for as long as the future is awaited.
     pub(crate) async fn run(&self) {
-        let (mut changes, mut requests) = (self.group.changes(), self.requested.subscribe());
+        let mut changes = self.group.changes();
+        let mut requests = self.requested.subscribe();
         let mut removal = Instant::now() + Self::REMOVAL;
         loop {
             changes.borrow_and_update();

@@ -52,7 +52,8 @@ fn key(state: &State, server: &str) -> Option<KeyPin> {
 
 /// Keeps the roster up to date. Returns when the group has ended.
 pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Roster>>>) {
-    let (mut members, mut state) = (group.members(), group.changes());
+    let mut members = group.members();
+    let mut state = group.changes();
     loop {
         members.borrow_and_update();
         // Servers' keys are part of the state.
@@ -77,10 +78,10 @@ pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Ros
 
 /// The answers that a server without a leader got from the other servers.
 #[derive(Debug, Default)]
-pub struct Introduced(Mutex<Heard>);
+pub struct PeerReports(Mutex<PeerAnswers>);
 
 #[derive(Debug, Default)]
-struct Heard {
+struct PeerAnswers {
     /// The log index of the last change of members that `servers` includes.
     as_of: LogIndex,
     /// Servers that this one was told of and does not have in its own state yet, because it was away or has just joined.
@@ -89,13 +90,13 @@ struct Heard {
     silent: Vec<String>,
 }
 
-impl Introduced {
-    fn heard(&self) -> MutexGuard<'_, Heard> {
+impl PeerReports {
+    fn heard(&self) -> MutexGuard<'_, PeerAnswers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores the list of servers as of the change of members with this log index.
-    fn tell(&self, as_of: LogIndex, servers: Vec<KnownServer>) {
+    fn record(&self, as_of: LogIndex, servers: Vec<KnownServer>) {
         let mut heard = self.heard();
         (heard.as_of, heard.servers) = (as_of, servers);
     }
@@ -117,7 +118,8 @@ impl Introduced {
     /// long as it has a seat. A server is refused if its name was given to another one since, or if its key is not the
     /// one recorded for its name. A server that was away trusts the others about who has joined meanwhile.
     pub async fn may_speak(&self, group: &Group, server: &Name, starts: Timestamp, key: Option<KeyPin>) -> bool {
-        let (state, identity) = (group.state().await, Identity::Server(server.clone()));
+        let state = group.state().await;
+        let identity = Identity::Server(server.clone());
         let is_another = !state.trust.admits(&identity, starts, key) && state.trust.enrolled.contains_key(&identity);
         let seats = group.seats();
         let has_seat = seats.iter().any(|seat| seat.member.name == server.as_str());

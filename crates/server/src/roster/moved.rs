@@ -6,9 +6,9 @@ use icefield_raft::{Group, Leader};
 
 /// Tells the group that this server is reached at the URL `api`, if the group has another URL recorded.
 ///
-/// `tell` sends the new URL to any of the servers with the given URLs. It is needed because a server that led before it
+/// `announce` sends the new URL to any of the servers with the given URLs. It is needed because a server that led before it
 /// moved gets no messages at its new address, and so does not learn who leads now.
-pub async fn stay_known<F>(group: Arc<Group>, api: String, tell: impl Fn(Vec<String>) -> F)
+pub async fn stay_known<F>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
 where
     F: Future<Output = Result<(), String>>,
 {
@@ -16,7 +16,7 @@ where
     const PAUSE: Duration = Duration::from_secs(1);
     loop {
         let leads = matches!(*group.leader().borrow(), Leader::Me(_));
-        let told = match group.recorded_address() {
+        let announced = match group.recorded_address() {
             Some((written, true)) if written == api => return,
             // The server has just joined and learns of the group soon.
             None => Ok(()),
@@ -25,10 +25,10 @@ where
             // next leader looks for it at the old one.
             Some(_) => {
                 let others = group.seats().into_iter().filter(|seat| seat.member.name != group.name());
-                tell(others.map(|other| other.member.api).collect()).await
+                announce(others.map(|other| other.member.api).collect()).await
             }
         };
-        if let Err(error) = told {
+        if let Err(error) = announced {
             tracing::debug!(error, "the group does not know yet where this server is");
         }
         tokio::time::sleep(PAUSE).await;

@@ -5,7 +5,7 @@ use icefield_client::{AskServers, SurveyResult};
 use icefield_raft::{Group, Leader, Seat};
 use tokio::time::timeout;
 
-use super::{Introduced, key};
+use super::{PeerReports, key};
 
 /// Looks for the other servers while this one hears from no leader, or leads and gets no answers.
 ///
@@ -20,7 +20,7 @@ pub struct Search<A> {
     /// The URLs of servers that the user has named. They are asked if none of the known ones answers.
     pub named: Vec<String>,
     /// Receives the servers that are found.
-    pub introduced: Arc<Introduced>,
+    pub peer_reports: Arc<PeerReports>,
 }
 
 impl<A: AskServers> Search<A> {
@@ -32,12 +32,13 @@ impl<A: AskServers> Search<A> {
     /// Searches whenever it is needed, for as long as the future is awaited.
     pub async fn run(self) {
         let mut leader = self.group.leader();
-        let (mut pause, mut had_seat) = (Self::PATIENCE, false);
+        let mut pause = Self::PATIENCE;
+        let mut had_seat = false;
         loop {
             had_seat |= self.has_seat();
             match timeout(pause, leader.changed()).await {
                 Ok(Ok(())) => {
-                    self.introduced.miss(Vec::new());
+                    self.peer_reports.miss(Vec::new());
                     pause = Self::PATIENCE;
                 }
                 Ok(Err(_)) => return,
@@ -67,7 +68,8 @@ impl<A: AskServers> Search<A> {
     /// Asks the others for the list of servers. `had_seat` distinguishes a removed server from one that has just
     /// joined: neither is in its own list.
     async fn ask(&self, had_seat: bool) {
-        let (seats, has_seat) = (self.group.seats(), self.has_seat());
+        let seats = self.group.seats();
+        let has_seat = self.has_seat();
         let others = seats.iter().filter(|seat| seat.member.name != self.group.name());
         let known: Vec<String> = others.clone().map(|seat| seat.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
@@ -79,7 +81,7 @@ impl<A: AskServers> Search<A> {
             }
         };
         let is_missed = |seat: &&Seat| !by_majority && !answered.contains(&seat.member.api);
-        self.introduced.miss(others.filter(is_missed).map(|seat| seat.member.name.clone()).collect());
+        self.peer_reports.miss(others.filter(is_missed).map(|seat| seat.member.name.clone()).collect());
         if servers.is_empty() {
             return;
         }
@@ -91,7 +93,7 @@ impl<A: AskServers> Search<A> {
             self.group.leave();
         } else if is_news {
             tracing::info!(servers = answered.join(" "), "the cluster has other servers than this one knew");
-            self.introduced.tell(as_of, servers);
+            self.peer_reports.record(as_of, servers);
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct AuditFeed {
 
 /// A sink's position in the audit file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Mark {
+struct FeedPosition {
     /// The number of the last entry that the sink has received.
     number: u64,
     /// The offset of the next entry in bytes, unless the file was replaced since.
@@ -33,7 +33,7 @@ struct Mark {
 #[derive(Debug, PartialEq, Eq)]
 struct Batch {
     lines: String,
-    end: Mark,
+    end: FeedPosition,
 }
 
 /// The most bytes that are sent at once, unless a single entry is longer.
@@ -57,7 +57,7 @@ impl AuditFeed {
     /// Sends entries until the sender of `written` is dropped; `written` changes whenever the file gets entries.
     pub(crate) async fn run(self, mut written: watch::Receiver<u64>) {
         let known = std::fs::read(&self.mark_file).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        let mut mark: Mark = known.unwrap_or_default();
+        let mut mark: FeedPosition = known.unwrap_or_default();
         let mut pause = Self::PAUSE.0;
         loop {
             written.borrow_and_update();
@@ -85,7 +85,7 @@ impl AuditFeed {
     }
 
     /// Sends the next batch and returns the position after it; `None` if there is nothing to send.
-    async fn step(&self, mark: Mark) -> Result<Option<Mark>, String> {
+    async fn step(&self, mark: FeedPosition) -> Result<Option<FeedPosition>, String> {
         let file = self.file.clone();
         let batch = tokio::task::spawn_blocking(move || next(&file, mark)).await.map_err(|error| error.to_string())?;
         let Some(Batch { lines, end }) = batch.map_err(|error| error.to_string())? else { return Ok(None) };
@@ -102,7 +102,7 @@ impl AuditFeed {
 }
 
 /// Reads the entries after `mark`; `None` if there are none yet.
-fn next(path: &Path, mark: Mark) -> io::Result<Option<Batch>> {
+fn next(path: &Path, mark: FeedPosition) -> io::Result<Option<Batch>> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -112,7 +112,7 @@ fn next(path: &Path, mark: Mark) -> io::Result<Option<Batch>> {
     let mut offset = if is_same { mark.offset } else { 0 };
     while let Some(whole) = whole_lines(&mut file, offset)? {
         offset += whole.len() as u64;
-        let mut batch = Batch { lines: String::new(), end: Mark { number: mark.number, offset } };
+        let mut batch = Batch { lines: String::new(), end: FeedPosition { number: mark.number, offset } };
         for line in whole.split_inclusive(|byte| *byte == b'\n') {
             // A line that was damaged on the disk must not be sent as an entry.
             let Some(number) = number(line).filter(|number| *number > mark.number) else { continue };
@@ -146,7 +146,7 @@ fn whole_lines(file: &mut File, offset: u64) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Returns true if the last entry before the mark's offset has the mark's number. Otherwise the file was replaced or truncated.
-fn follows(file: &mut File, mark: Mark) -> io::Result<bool> {
+fn follows(file: &mut File, mark: FeedPosition) -> io::Result<bool> {
     if file.metadata()?.len() < mark.offset {
         return Ok(false);
     }
@@ -176,7 +176,7 @@ mod tests {
         numbers.map(|number| format!("{{\"number\":{number},\"who\":\"user anna\"}}\n")).collect()
     }
 
-    fn all(path: &Path, mut mark: Mark) -> (String, Mark) {
+    fn all(path: &Path, mut mark: FeedPosition) -> (String, FeedPosition) {
         let mut sent = String::new();
         while let Some(batch) = next(path, mark).unwrap() {
             sent += &batch.lines;
@@ -189,9 +189,9 @@ mod tests {
     fn every_entry_comes_once_and_in_order_though_the_file_is_replaced() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("audit.jsonl");
-        assert_eq!(next(&path, Mark::default()).unwrap(), None);
+        assert_eq!(next(&path, FeedPosition::default()).unwrap(), None);
         fs::write(&path, lines(1..=10_000) + "{\"number\":10001,").unwrap();
-        let (sent, mark) = all(&path, Mark::default());
+        let (sent, mark) = all(&path, FeedPosition::default());
         assert!(sent == lines(1..=10_000), "{} bytes", sent.len());
         assert_eq!(all(&path, mark), (String::new(), mark), "what is half written waits");
         // The file was rotated, and the new one, which begins with 10001, is longer than the old one.
@@ -200,7 +200,7 @@ mod tests {
         assert!(sent == lines(10_001..=25_000), "{} bytes", sent.len());
         // The old content was copied back.
         fs::write(&path, lines(1..=25_001)).unwrap();
-        assert_eq!(all(&path, Mark { offset: 7, ..mark }).0, lines(25_001..=25_001));
+        assert_eq!(all(&path, FeedPosition { offset: 7, ..mark }).0, lines(25_001..=25_001));
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("audit.jsonl");
         fs::write(&path, format!("{}garbage\n{}\n{}", lines(1..=1), "x".repeat(1 << 20), lines(2..=2))).unwrap();
-        assert_eq!(all(&path, Mark::default()).0, lines(1..=2));
+        assert_eq!(all(&path, FeedPosition::default()).0, lines(1..=2));
     }
 
     #[tokio::test(flavor = "multi_thread")]

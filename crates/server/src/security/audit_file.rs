@@ -13,8 +13,8 @@ use tokio::sync::watch;
 const APART: Duration = Duration::from_millis(200);
 
 /// Appends the new entries of the state's audit log to the file `path`, one a line, for as long as the future is
-/// awaited. `told` receives the number of the last entry in the file.
-pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, told: watch::Sender<u64>) {
+/// awaited. `progress` receives the number of the last entry in the file.
+pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watch::Sender<u64>) {
     let mut written = last_number(&path);
     let mut changes = group.changes();
     loop {
@@ -30,7 +30,7 @@ pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, told: watch::S
             match tokio::task::spawn_blocking(move || append(&to, &new)).await {
                 Ok(Ok(())) => {
                     written = last;
-                    told.send_replace(last);
+                    progress.send_replace(last);
                 }
                 Ok(Err(error)) => tracing::warn!(%error, "{} is not up to date; it is tried again", path.display()),
                 Err(error) => tracing::error!(%error, "the audit log cannot be written; this is a mistake in icefield"),

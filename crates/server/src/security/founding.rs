@@ -81,14 +81,14 @@ impl Founding {
 }
 
 /// The part of this server's identity that the state does not have yet.
-pub(crate) enum Unwritten {
+pub(crate) enum PendingIdentity {
     /// The authority and the identities that the first server has made.
     Founding(Box<Founding>),
     /// The certificate that a restored server has issued to itself.
     Adoption(Chain),
 }
 
-impl Unwritten {
+impl PendingIdentity {
     /// Returns the next command that stores it in the state. The cluster key must be there before anything is sealed with it.
     fn command(
         &self,
@@ -123,7 +123,7 @@ pub(crate) async fn write_down(
     vault: Arc<Vault>,
     clock: Clock,
     data: PathBuf,
-    unwritten: Unwritten,
+    unwritten: PendingIdentity,
 ) {
     /// The pause between two attempts.
     const PAUSE: Duration = Duration::from_millis(200);

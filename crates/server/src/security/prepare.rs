@@ -6,15 +6,15 @@ use icefield_raft::FolderDisk;
 use icefield_spec::{Name, Timestamp};
 
 use super::own_authority::{OwnAuthority, known};
-use super::{Founding, SecurityError, Unwritten};
+use super::{Founding, PendingIdentity, SecurityError};
 use crate::begin::Begin;
 
 /// A server's identity, ready to use.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedIdentity {
     pub(crate) keyring: Keyring,
     pub(crate) folder: IdentityFolder,
     /// The part of the identity that the state does not have yet.
-    pub(crate) unwritten: Option<Unwritten>,
+    pub(crate) unwritten: Option<PendingIdentity>,
 }
 
 /// Loads a server's identity from its folder, or gets a new one. The first server creates the cluster's authority. A
@@ -25,7 +25,7 @@ pub(crate) async fn prepare(
     begin: &Begin,
     token: Option<&str>,
     now: Timestamp,
-) -> Result<Prepared, SecurityError> {
+) -> Result<PreparedIdentity, SecurityError> {
     let name = Name::new(name).map_err(|_| SecurityError::Name(name.to_owned()))?;
     // This creates the folder with access for its owner only.
     FolderDisk::open(data.to_owned()).map_err(|source| SecurityError::Io { path: data.to_owned(), source })?;
@@ -46,14 +46,17 @@ pub(crate) async fn prepare(
             let credential = content.credential.clone().map(renew).transpose()?;
             let content = KeyringContent { bundle: authority.bundle, credential, ..content };
             folder.save(&content)?;
-            return Ok(Prepared { keyring: Keyring::new(content), folder, unwritten: None });
+            return Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten: None });
         }
-        let unwritten = Founding::begun(data)?.map(|founding| Unwritten::Founding(founding.into()));
-        return Ok(Prepared { keyring: Keyring::new(content), folder, unwritten });
+        let unwritten = Founding::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into()));
+        return Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten });
     }
     let found = || {
         let content = Founding::begin(data, &folder, &name, now)?;
-        Ok::<_, SecurityError>((content, Founding::begun(data)?.map(|founding| Unwritten::Founding(founding.into()))))
+        Ok::<_, SecurityError>((
+            content,
+            Founding::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into())),
+        ))
     };
     let (content, unwritten) = match begin {
         _ if is_used(data) && !anew => {
@@ -61,10 +64,11 @@ pub(crate) async fn prepare(
             if known.state().trust.left_authority() {
                 found()?
             } else if known.is_alone() {
-                let (authority, key) = (OwnAuthority::open(&known, data, &name)?, KeyPair::generate()?);
+                let authority = OwnAuthority::open(&known, data, &name)?;
+                let key = KeyPair::generate()?;
                 let chain = authority.issue(&key.request()?, now)?;
                 let content = KeyringContent::new(authority.bundle, Some(Credential::new(chain.clone(), key)?));
-                (content, Some(Unwritten::Adoption(chain)))
+                (content, Some(PendingIdentity::Adoption(chain)))
             } else {
                 return Err(SecurityError::LostIdentity { data: data.to_owned(), name: name.to_string() });
             }
@@ -78,7 +82,7 @@ pub(crate) async fn prepare(
         Begin::Resume => return Err(SecurityError::NoIdentity(data.to_owned())),
     };
     folder.save(&content)?;
-    Ok(Prepared { keyring: Keyring::new(content), folder, unwritten })
+    Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten })
 }
 
 fn is_used(data: &Path) -> bool {

@@ -25,7 +25,7 @@ pub(crate) struct Vault {
 
 /// A task of the leader for the cluster key.
 #[derive(Debug, PartialEq, Eq)]
-enum Due {
+enum KeyTask {
     /// Grant the key to this server.
     Grant(String),
     /// Replace the key, because a server that has it is gone, or has another private key now.
@@ -82,16 +82,16 @@ impl Vault {
     }
 
     /// Returns the step that does what is `due`.
-    fn step(&self, state: &State, seats: &BTreeSet<String>, due: Due) -> Result<Option<SecretStep>, VaultError> {
+    fn step(&self, state: &State, seats: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
         let Some(key) = self.cluster_key(state)? else { return Ok(None) };
         let secrets = &state.secrets;
         match due {
-            Due::Grant(server) => {
+            KeyTask::Grant(server) => {
                 let Some(public) = secrets.servers.get(&server).cloned() else { return Ok(None) };
                 let sealed = key.grant(&public)?;
                 Ok(Some(SecretStep::Grant { server, key: key.id().clone(), grant: Grant { public, sealed } }))
             }
-            Due::Change => {
+            KeyTask::Change => {
                 let next = ClusterKey::generate()?;
                 let members = secrets.servers.iter().filter(|(server, _)| seats.contains(*server));
                 let record = self.record(&next, members.map(|(server, public)| (server.clone(), public.clone())))?;
@@ -101,7 +101,8 @@ impl Vault {
                         sealed.insert(*number, key.rewrap(&id.to_string(), &version.sealed, &next)?);
                     }
                 }
-                let (before, authorities) = (Some(key.id().clone()), rewrap_authorities(&key, state, &next)?);
+                let before = Some(key.id().clone());
+                let authorities = rewrap_authorities(&key, state, &next)?;
                 Ok(Some(SecretStep::Key { before, last: secrets.last, record, sealed, authorities }))
             }
         }
@@ -109,17 +110,17 @@ impl Vault {
 }
 
 /// Returns the leader's next task for the cluster key, if there is one. `seats` are the names of the group's servers.
-fn due(state: &State, seats: &BTreeSet<String>) -> Option<Due> {
+fn due(state: &State, seats: &BTreeSet<String>) -> Option<KeyTask> {
     let record = state.secrets.key.as_ref()?;
     let servers = &state.secrets.servers;
     let is_good = |(server, grant): (&String, &Grant)| {
         seats.contains(server) && servers.get(server).is_none_or(|public| *public == grant.public)
     };
     if !record.granted.iter().all(is_good) {
-        return Some(Due::Change);
+        return Some(KeyTask::Change);
     }
     let waits = servers.keys().find(|server| seats.contains(*server) && !record.granted.contains_key(*server));
-    waits.map(|server| Due::Grant(server.clone()))
+    waits.map(|server| KeyTask::Grant(server.clone()))
 }
 
 /// Ensures, for as long as the future is awaited, that this server has the cluster key. While this server leads, it
@@ -174,8 +175,8 @@ async fn act(group: &Group, vault: &Vault, http: &Http, clock: Clock) -> Result<
         }
         (Some(public), _, Leader::Other(leader)) => {
             let client = Client::over(http.clone(), [leader.api]);
-            let told = client.server_key(&vault.server, &ServerKeyRequest { public: public.to_string() }).await;
-            told.map(|_| true).map_err(|error| error.to_string())
+            let registered = client.server_key(&vault.server, &ServerKeyRequest { public: public.to_string() }).await;
+            registered.map(|_| true).map_err(|error| error.to_string())
         }
         (None, Some(step), _) => propose(group, clock, step).await,
         (Some(_), _, Leader::Nobody) | (None, None, _) => Ok(false),
@@ -233,15 +234,15 @@ mod tests {
 
         done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
         let grant = due(&state, &both).unwrap();
-        assert_eq!(grant, Due::Grant("s2".into()));
+        assert_eq!(grant, KeyTask::Grant("s2".into()));
         let grant = one.step(&state, &both, grant).unwrap().unwrap();
         done(&mut state, grant);
         assert_eq!(two.cluster_key(&state).unwrap().unwrap().id(), key.id());
         assert_eq!(due(&state, &both), None);
 
         let left = names(&["s2"]);
-        assert_eq!(due(&state, &left), Some(Due::Change));
-        let change = two.step(&state, &left, Due::Change).unwrap().unwrap();
+        assert_eq!(due(&state, &left), Some(KeyTask::Change));
+        let change = two.step(&state, &left, KeyTask::Change).unwrap().unwrap();
         done(&mut state, change);
         assert_eq!(due(&state, &left), None);
         assert!(one.cluster_key(&state).is_err(), "the one that left has the new key not");
@@ -260,11 +261,11 @@ mod tests {
         let first = one.first_key(&state, &both).unwrap().unwrap();
         done(&mut state, first);
         done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
-        let grant = one.step(&state, &both, Due::Grant("s2".into())).unwrap().unwrap();
+        let grant = one.step(&state, &both, KeyTask::Grant("s2".into())).unwrap().unwrap();
         done(&mut state, grant);
         done(&mut state, SecretStep::Public { server: "s2".into(), public: again.key.public() });
-        assert_eq!(due(&state, &both), Some(Due::Change));
-        let change = one.step(&state, &both, Due::Change).unwrap().unwrap();
+        assert_eq!(due(&state, &both), Some(KeyTask::Change));
+        let change = one.step(&state, &both, KeyTask::Change).unwrap().unwrap();
         done(&mut state, change);
         assert!(two.cluster_key(&state).is_err() && again.cluster_key(&state).is_ok());
     }
@@ -308,7 +309,7 @@ mod tests {
             "s2 could not issue certificates"
         );
         done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
-        let grant = one.step(&state, &both, Due::Grant("s2".into())).unwrap().unwrap();
+        let grant = one.step(&state, &both, KeyTask::Grant("s2".into())).unwrap().unwrap();
         done(&mut state, grant);
         let seal = one.seal_authorities(&state, &both, Timestamp::from_millis(1)).unwrap().unwrap();
         apply(&mut state, seal);
@@ -316,7 +317,7 @@ mod tests {
         for vault in [&one, &two] {
             assert_eq!(vault.signer(&state).unwrap().as_ref(), Some(&authority));
         }
-        let change = two.step(&state, &names(&["s2"]), Due::Change).unwrap().unwrap();
+        let change = two.step(&state, &names(&["s2"]), KeyTask::Change).unwrap().unwrap();
         let SecretStep::Key { before, last, record, sealed, .. } = change.clone() else { panic!() };
         let without = SecretStep::Key { before, last, record, sealed, authorities: BTreeMap::new() };
         let refused =

@@ -35,7 +35,7 @@ fn try_start(group: &Group, config: &ServerConfig) -> Outcome {
             }
         };
         let client = icefield_client::Client::local(&token(), [format!("http://{}", server.address())]);
-        let (told, ends) = tokio::sync::oneshot::channel::<()>();
+        let (reported, ends) = tokio::sync::oneshot::channel::<()>();
         let running = tokio::spawn(server.run_until(async {
             let _ = ends.await;
         }));
@@ -46,7 +46,7 @@ fn try_start(group: &Group, config: &ServerConfig) -> Outcome {
                 Err(_) => {}
             }
         };
-        let _ = told.send(());
+        let _ = reported.send(());
         match (history, running.await.unwrap()) {
             (Some(history), _) => Outcome::Started(history),
             (None, Err(ServerError::Failed { .. })) => Outcome::Refused,

@@ -88,7 +88,8 @@ impl Write {
 
     /// Splits the write into its parts in each sector, with their positions.
     fn sectors(&self) -> impl Iterator<Item = (usize, &[u8])> {
-        let (mut at, mut rest) = (self.at, &self.data[..]);
+        let mut at = self.at;
+        let mut rest = &self.data[..];
         std::iter::from_fn(move || {
             let (now, later) = rest.split_at(rest.len().min(SECTOR - at % SECTOR));
             let sector = (at, now);

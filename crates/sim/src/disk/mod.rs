@@ -54,9 +54,9 @@ impl SimDisk {
 
 /// The lock on a disk. It always succeeds, because each simulated disk belongs to one server.
 #[derive(Debug)]
-struct Owned;
+struct AlwaysLocked;
 
-impl DiskLock for Owned {}
+impl DiskLock for AlwaysLocked {}
 
 impl Disk for SimDisk {
     fn path(&self, name: &str) -> PathBuf {
@@ -105,7 +105,7 @@ impl Disk for SimDisk {
     }
 
     fn lock(&self) -> io::Result<Box<dyn DiskLock>> {
-        Ok(Box::new(Owned))
+        Ok(Box::new(AlwaysLocked))
     }
 
     fn free(&self) -> io::Result<u64> {

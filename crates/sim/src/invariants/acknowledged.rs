@@ -105,9 +105,9 @@ impl Acknowledged {
         if state.events.front().is_none_or(|event| event.number > 1) {
             return Ok(());
         }
-        let told: BTreeSet<(Timestamp, String)> =
+        let logged: BTreeSet<(Timestamp, String)> =
             state.events.iter().map(|event| (event.at, event.subject())).collect();
-        match self.changes.iter().find(|(at, node)| !told.contains(&(*at, node.clone()))) {
+        match self.changes.iter().find(|(at, node)| !logged.contains(&(*at, node.clone()))) {
             Some((at, node)) => Err(format!("the change of {node} at {} is gone", at.millis())),
             None => Ok(()),
         }

@@ -41,7 +41,8 @@ impl BaseRollbacks {
                 let is_there = asked.progress.is_proven() && asked.system == record.target;
                 let runs_it = view.running == record.target || view.asked != asked.asked;
                 if !is_there || !runs_it {
-                    let (target, running) = (record.target.short(), view.running.short());
+                    let target = record.target.short();
+                    let running = view.running.short();
                     return Err(format!("base {name} has come to {target}, and {node} runs {running}"));
                 }
             }

@@ -27,7 +27,8 @@ impl Canaries {
                 self.trials.remove(name);
                 continue;
             }
-            let (asked, proven) = (asked(record), proven(record));
+            let asked = asked(record);
+            let proven = proven(record);
             if matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held) {
                 self.trials.insert(name.clone(), rollout.started);
                 if asked > share {

@@ -34,7 +34,8 @@ pub(crate) fn check_past(state: &State) -> Result<(), String> {
         for pair in runs.windows(2) {
             let again = pair[0].revision == pair[1].revision && pair[1].cause == RunCause::Declared;
             if again && pair[0].outcome == Some(RunOutcome::Succeeded) {
-                let (first, second) = (pair[0].number, pair[1].number);
+                let first = pair[0].number;
+                let second = pair[1].number;
                 return Err(format!("run {second} of {name} is of the revision that run {first} succeeded with"));
             }
         }

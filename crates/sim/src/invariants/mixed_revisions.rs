@@ -15,7 +15,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let own = |index: u32| record.own.as_ref().map_or(index < service.replicas, |own| own.contains(&index));
         let mut placed = state.placed.placement().service(name.as_str()).filter(|(index, _)| own(*index));
         if let Some((index, other)) = placed.find(|(_, assignment)| assignment.revision != record.target) {
-            let (other, target) = (other.revision.short(), record.target.short());
+            let other = other.revision.short();
+            let target = record.target.short();
             return Err(format!("{name}/{index} is of revision {other}, and all of {name} are to be of {target}"));
         }
     }

@@ -40,14 +40,14 @@ impl Reads {
     }
 
     /// Records that a client learns of a version.
-    pub(crate) fn tell(&mut self, version: StateVersion) {
+    pub(crate) fn record(&mut self, version: StateVersion) {
         self.floor = self.floor.max(version);
     }
 
     /// Checks the state that a read has returned. `floor` is the newest version that was known when the read began.
     pub(crate) fn check(&mut self, floor: StateVersion, state: &State) -> Result<(), String> {
         self.count += 1;
-        self.tell(state.version);
+        self.record(state.version);
         if state.version < floor {
             return Err(format!("version {} was read, and version {floor} was known before", state.version));
         }

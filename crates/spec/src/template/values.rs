@@ -36,8 +36,9 @@ fn map<T>(entries: &BTreeMap<Name, T>, value: impl Fn(&T) -> Value) -> Value {
 fn endpoints(all: &BTreeMap<ServiceRef, Vec<Peer>>) -> Value {
     let mut entries: BTreeMap<String, Endpoints> = BTreeMap::new();
     for (service, peers) in all {
-        let (namespace, name) = (service.literal().namespace(), service.literal().name().replace('-', "_"));
-        let peers = Service(peers.clone());
+        let namespace = service.literal().namespace();
+        let name = service.literal().name().replace('-', "_");
+        let peers = ServiceValue(peers.clone());
         match namespace {
             Some(namespace) => {
                 let entry = entries.entry(namespace.replace('-', "_")).or_default();
@@ -53,7 +54,7 @@ fn endpoints(all: &BTreeMap<ServiceRef, Vec<Peer>>) -> Value {
 /// templates that would need an entry of both.
 #[derive(Debug, Default)]
 struct Endpoints {
-    own: Option<Arc<Service>>,
+    own: Option<Arc<ServiceValue>>,
     services: BTreeMap<String, Value>,
 }
 
@@ -77,9 +78,9 @@ fn host_and_port(address: &str, port: u16) -> String {
 
 /// A service as templates see it: a map from each port to a list of endpoints, which is empty if the service has no replicas.
 #[derive(Debug)]
-struct Service(Vec<Peer>);
+struct ServiceValue(Vec<Peer>);
 
-impl Object for Service {
+impl Object for ServiceValue {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Map
     }

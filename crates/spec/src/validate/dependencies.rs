@@ -17,7 +17,8 @@ impl Check<'_> {
                 self.report(&at, format!("{name:?} is there twice"));
                 continue;
             }
-            let (kind, written) = (dependency.kind(), ServiceRef::from(dependency.name().clone()));
+            let kind = dependency.kind();
+            let written = ServiceRef::from(dependency.name().clone());
             let (own, others) = match dependency {
                 Dependency::Service(_) => (&self.services, &self.jobs),
                 Dependency::Job(_) => (&self.jobs, &self.services),

@@ -89,7 +89,8 @@ impl Check<'_> {
                 owners.insert((declared.namespace.as_ref(), name), path);
                 continue;
             };
-            let (other, message) = (other.clone(), format!("two services claim the data {:?}", name.as_str()));
+            let other = other.clone();
+            let message = format!("two services claim the data {:?}", name.as_str());
             let problem = self.report(path, message);
             problem.help =
                 Some("give one of them another name, or none; a renamed service replaces the one before".into());

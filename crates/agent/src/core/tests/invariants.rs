@@ -32,7 +32,7 @@ fn steps() -> impl Strategy<Value = Vec<NodeEvent>> {
 
 /// The real processes, as opposed to those that the agent knows of.
 #[derive(Default)]
-struct Truth {
+struct RealProcesses {
     starting: BTreeSet<String>,
     running: BTreeSet<String>,
     asked: BTreeSet<String>,
@@ -46,7 +46,7 @@ fn versions(versions: [u32; 3]) -> NodePlan {
     plan(&wanted.map(|((id, unit), _)| (*id, unit)).collect::<Vec<_>>())
 }
 
-impl Truth {
+impl RealProcesses {
     /// Carries out the agent's decisions, and asserts that this is possible.
     fn carry_out(&mut self, world: &mut World) {
         for _ in 0..10 {
@@ -109,7 +109,7 @@ proptest! {
     #[test]
     fn nothing_runs_twice_and_all_comes_to_rest(steps in steps(), last in [0u32..3, 0u32..3, 0u32..3]) {
         let mut world = World::new(versions([0, 0, 0]));
-        let mut truth = Truth::default();
+        let mut truth = RealProcesses::default();
         for step in steps {
             match step {
                 NodeEvent::Plan(wanted) => world.plan = Some(versions(wanted)),

@@ -12,7 +12,7 @@ use icefield_api::{Exit, ReplicaState};
 use icefield_plan::{NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, ReplicaId};
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
 
-use super::{Action, CheckResult, Event, Found, Incarnation, Moment, NodeState, Timings, Wanted, decide};
+use super::{Action, CheckResult, Event, Incarnation, InitialState, Moment, NodeState, NodeTarget, Timings, decide};
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
@@ -83,9 +83,9 @@ impl World {
 
     fn decide(&mut self) -> (Vec<Action>, Option<Moment>) {
         let wanted = match &self.plan {
-            _ if self.stopped => Wanted::Stopped,
-            Some(plan) => Wanted::Plan(plan),
-            None => Wanted::Unknown,
+            _ if self.stopped => NodeTarget::Stopped,
+            Some(plan) => NodeTarget::Plan(plan),
+            None => NodeTarget::Unknown,
         };
         decide(wanted, &mut self.state, self.now)
     }
@@ -150,8 +150,8 @@ fn bad(why: &str) -> Event {
     Event::Checked { result: CheckResult::Failed(why.into()), health: health() }
 }
 
-fn found_running(unit: &Unit, was_healthy: bool) -> Found {
-    Found::Running {
+fn found_running(unit: &Unit, was_healthy: bool) -> InitialState {
+    InitialState::Running {
         incarnation: incarnation(unit),
         grace: unit.stop_grace,
         drain: super::drain(unit),

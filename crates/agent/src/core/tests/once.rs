@@ -62,10 +62,16 @@ fn one_that_an_agent_finds_ended_is_not_started_and_told_of() {
     let mut world = World::new(plan(&[("job/3", &once()), ("job/4", &once())]));
     let exit = Exit { code: Some(0), took: Millis::new(7) };
     let incarnation = incarnation(&once());
-    let found =
-        Found::Ended { incarnation, restarts: 0, failures: 0, how: "exited with status 0".into(), exit, once: true };
+    let found = InitialState::Ended {
+        incarnation,
+        restarts: 0,
+        failures: 0,
+        how: "exited with status 0".into(),
+        exit,
+        once: true,
+    };
     world.state.adopt("job/3".parse().unwrap(), found, world.now);
-    world.state.adopt("job/4".parse().unwrap(), Found::NoRecord, world.now);
+    world.state.adopt("job/4".parse().unwrap(), InitialState::NoRecord, world.now);
     assert_eq!(world.act(), [""; 0]);
     let states: Vec<_> = world.state.report(world.now).into_iter().map(|(_, report)| report.state).collect();
     assert_eq!(states, [ReplicaState::Completed, ReplicaState::Failed], "of the other nobody knows whether it ran");

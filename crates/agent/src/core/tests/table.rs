@@ -59,7 +59,7 @@ fn what_is_never_restarted_is_not_by_the_next_agent_either() {
     let how = "exited with status 0, while no agent was there".into();
     world.state.adopt(
         "web/0".parse().unwrap(),
-        Found::Ended { incarnation, restarts: 0, failures: 0, how, exit, once: false },
+        InitialState::Ended { incarnation, restarts: 0, failures: 0, how, exit, once: false },
         world.now,
     );
     assert_eq!((world.act(), world.due()), (vec![], None));
@@ -232,7 +232,7 @@ fn what_an_earlier_agent_was_starting_is_waited_for() {
     let (incarnation, grace, drain) = (incarnation(&unit), unit.stop_grace, super::super::drain(&unit));
     world.state.adopt(
         "web/0".parse().unwrap(),
-        Found::Starting { incarnation, grace, drain, restarts: 4, failures: 0 },
+        InitialState::Starting { incarnation, grace, drain, restarts: 4, failures: 0 },
         world.now,
     );
     assert_eq!((world.act(), world.report().as_str()), (vec![], "starting 4"));
@@ -280,7 +280,7 @@ fn without_a_plan_what_runs_goes_on() {
     let how = "exited with status 1".into();
     world.state.adopt(
         "web/1".parse().unwrap(),
-        Found::Ended {
+        InitialState::Ended {
             incarnation: incarnation(&unit),
             restarts: 0,
             failures: 0,
@@ -290,7 +290,7 @@ fn without_a_plan_what_runs_goes_on() {
         },
         world.now,
     );
-    world.state.adopt("web/2".parse().unwrap(), Found::NoRecord, world.now);
+    world.state.adopt("web/2".parse().unwrap(), InitialState::NoRecord, world.now);
     assert_eq!((world.act(), world.due()), (vec![], None));
     world.plan = Some(plan(&[("web/0", &unit), ("web/1", &unit)]));
     assert_eq!(world.act(), ["probe web/0", "start web/1", "remove web/2"]);

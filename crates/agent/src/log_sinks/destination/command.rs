@@ -83,7 +83,8 @@ impl CommandSink {
 
 /// Gives `input` to the program and waits for its end. `output` gets the beginning of its standard error.
 async fn run(child: &mut Child, input: &[u8], output: &mut Vec<u8>) -> io::Result<ExitStatus> {
-    let (stdin, stderr) = (child.stdin.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stderr = child.stderr.take();
     let write = async {
         let Some(mut stdin) = stdin else { return };
         // A program that ends early says by its status whether it has what it needs.

@@ -83,7 +83,8 @@ impl HttpSink {
         if !url.ends_with(format.path()) {
             url.push_str(format.path());
         }
-        let (http, node) = (Http::new(options, tls), context.node.clone());
+        let http = Http::new(options, tls);
+        let node = context.node.clone();
         Ok(Self { http, url, headers, format, node, patience: Self::REQUEST })
     }
 
@@ -106,7 +107,8 @@ impl HttpSink {
             false => Failure::new(format!("{}: {}", self.url, root_cause(&error))),
         };
         let answer = request.timeout(self.patience).send().await.map_err(failed)?;
-        let (status, pause) = (answer.status(), answer.headers().get(RETRY_AFTER).cloned());
+        let status = answer.status();
+        let pause = answer.headers().get(RETRY_AFTER).cloned();
         let text = read_body(answer, Self::ANSWER).await;
         if status.is_success() {
             // An answer that breaks off does not undo the acceptance.

@@ -74,7 +74,7 @@ pub(super) fn encode(lines: &[LogLine], node: &Name) -> Vec<u8> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct ExportResponse {
     partial_success: Option<PartialSuccess>,
 }
 
@@ -88,7 +88,7 @@ struct PartialSuccess {
 
 /// Reads from the answer to an accepted request which lines were refused all the same.
 pub(super) fn refusals(answer: &[u8]) -> Refusals {
-    let answer = serde_json::from_slice::<Answer>(answer).ok();
+    let answer = serde_json::from_slice::<ExportResponse>(answer).ok();
     let Some(partial) = answer.and_then(|answer| answer.partial_success) else { return Refusals::default() };
     let number = &partial.rejected_log_records;
     let lines = number.as_u64().or_else(|| number.as_str()?.parse().ok()).unwrap_or(0);

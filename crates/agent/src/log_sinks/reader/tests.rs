@@ -188,7 +188,7 @@ fn a_replica_that_writes_a_lot_does_not_keep_others_waiting() {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum TestStep {
     Write(String),
     Send,
     /// The sink does not accept what was read.
@@ -196,12 +196,12 @@ enum Step {
     Restart,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<TestStep>> {
     let step = prop_oneof![
-        4 => "[a-c]{0,8}\n".prop_map(Step::Write),
-        2 => Just(Step::Send),
-        1 => Just(Step::Fail),
-        1 => Just(Step::Restart),
+        4 => "[a-c]{0,8}\n".prop_map(TestStep::Write),
+        2 => Just(TestStep::Send),
+        1 => Just(TestStep::Fail),
+        1 => Just(TestStep::Restart),
     ];
     proptest::collection::vec(step, 0..30)
 }
@@ -216,13 +216,15 @@ proptest! {
         let (mut written, mut sent) = (String::new(), String::new());
         for step in steps {
             match step {
-                Step::Write(text) => {
+                TestStep::Write(text) => {
                     written.extend(text.lines().map(|line| format!("{line} ")));
                     node.write("web/0", LogLimits { file_bytes: 12, files: 100 }, &[&text]);
                 }
-                Step::Send => sent += &node.rest(),
-                Step::Fail => drop(node.next()),
-                Step::Restart => node.restart(),
+                TestStep::Send => sent += &node.rest(),
+                TestStep::Fail => {
+                    node.next();
+                }
+                TestStep::Restart => node.restart(),
             }
         }
         sent += &node.rest();

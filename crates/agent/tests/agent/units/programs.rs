@@ -186,7 +186,7 @@ async fn drift_is_healed_and_told_with_systemd() {
     // So does one that is restarted by hand.
     systemd.ask(&["restart", &service]).unwrap();
     let report = fixture.report("web/0", |report| report.restarts == 2 && report.pid.is_some()).await;
-    let told = "started anew after: it has ended, and runs again: someone else started it";
-    assert_eq!(report.message.as_deref(), Some(told));
+    let reported = "started anew after: it has ended, and runs again: someone else started it";
+    assert_eq!(report.message.as_deref(), Some(reported));
     assert_eq!(systemd.property(&service, "MainPID"), report.pid.unwrap().to_string());
 }

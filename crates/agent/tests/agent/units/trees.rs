@@ -101,8 +101,8 @@ async fn timers_and_what_is_done_once_are_replicas_with_systemd() {
     systemd.ask(&["stop", &timer]).unwrap();
     fixture.start_with(config(&fixture, systemd.config())).await;
     let report = fixture.report("db/0", |report| report.restarts == 1 && report.state == ReplicaState::Healthy).await;
-    let told = report.message.unwrap();
-    assert!(told.contains(&format!("{timer}: it was stopped, and not by this agent")), "{told}");
+    let reported = report.message.unwrap();
+    assert!(reported.contains(&format!("{timer}: it was stopped, and not by this agent")), "{reported}");
 
     // A one-shot service is healthy when it is done, and failed if it fails.
     let done =
@@ -117,8 +117,8 @@ async fn timers_and_what_is_done_once_are_replicas_with_systemd() {
     let has_failed = |report: &icefield_api::ReplicaReport| {
         report.revision == fails.revision() && report.state == ReplicaState::Failed && report.message.is_some()
     };
-    let told = fixture.report("db/0", has_failed).await.message.unwrap();
-    assert!(told.ends_with("-prepare.service: exited with status 3"), "{told}");
+    let reported = fixture.report("db/0", has_failed).await.message.unwrap();
+    assert!(reported.ends_with("-prepare.service: exited with status 3"), "{reported}");
 
     // A service can be active without a process.
     let service = "[Service]\nExecStart=/bin/true\nRemainAfterExit=yes\n";

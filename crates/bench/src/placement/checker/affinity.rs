@@ -4,12 +4,12 @@ use icefield_spec::{Affinity, ServiceName};
 
 use super::Violations;
 use super::domains::{Domain, Domains};
-use super::placed::{Placed, Replica, Service};
+use super::placed::{PlacedReplicas, Replica, WantedService};
 use super::spread::count;
 
 /// Checks the rules `keep_with` and `keep_from`. They hold even if only one of the two services declares them, and
 /// whichever was placed first.
-pub(super) fn check(placed: &Placed<'_>, domains: &mut Domains<'_>, violations: &mut Violations) {
+pub(super) fn check(placed: &PlacedReplicas<'_>, domains: &mut Domains<'_>, violations: &mut Violations) {
     let mut neighbours = Neighbours::new(placed);
     for service in &placed.services {
         for demand in service.demands {
@@ -29,13 +29,13 @@ pub(super) fn check(placed: &Placed<'_>, domains: &mut Domains<'_>, violations: 
 /// The number of replicas that a service has in each domain of a label. It is counted once for each pair of them that a
 /// rule names.
 struct Neighbours<'a> {
-    placed: &'a Placed<'a>,
-    services: HashMap<&'a ServiceName, &'a Service<'a>>,
+    placed: &'a PlacedReplicas<'a>,
+    services: HashMap<&'a ServiceName, &'a WantedService<'a>>,
     counts: HashMap<(ServiceName, String), BTreeMap<usize, usize>>,
 }
 
 impl<'a> Neighbours<'a> {
-    fn new(placed: &'a Placed<'a>) -> Self {
+    fn new(placed: &'a PlacedReplicas<'a>) -> Self {
         let services = placed.services.iter().map(|service| (service.name, service)).collect();
         Self { placed, services, counts: HashMap::new() }
     }
@@ -52,7 +52,7 @@ impl<'a> Neighbours<'a> {
 /// Checks that each replica has one of the other service in its domain. If the other service is itself, all must be in
 /// one domain.
 fn keep_with<'a>(
-    service: &Service<'_>,
+    service: &WantedService<'_>,
     own: impl Iterator<Item = &'a Replica<'a>>,
     company: &Affinity,
     domain: &Domain,
@@ -75,7 +75,7 @@ fn keep_with<'a>(
 /// Checks that no replica has one of the other service in its domain. If the other service is itself, no two may share
 /// one.
 fn keep_from<'a>(
-    service: &Service<'_>,
+    service: &WantedService<'_>,
     own: impl Iterator<Item = &'a Replica<'a>>,
     company: &Affinity,
     domain: &Domain,

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::Violations;
-use super::placed::Placed;
+use super::placed::PlacedReplicas;
 
 /// The sum of what the replicas of one node need. The numbers are wide enough that no sum overflows.
 #[derive(Default, Clone)]
@@ -12,10 +12,11 @@ struct Use<'a> {
 }
 
 /// Checks that the replicas of each node fit into its CPU, memory and other resources, less its reserve.
-pub(super) fn check(placed: &Placed<'_>, violations: &mut Violations) {
+pub(super) fn check(placed: &PlacedReplicas<'_>, violations: &mut Violations) {
     let mut used = vec![Use::default(); placed.hosts.len()];
     for replica in &placed.replicas {
-        let (sum, demand) = (&mut used[replica.host], replica.demand);
+        let sum = &mut used[replica.host];
+        let demand = replica.demand;
         sum.cpu += u128::from(demand.cpu.millis());
         sum.memory += u128::from(demand.memory.get());
         for (resource, amount) in &demand.resources {

@@ -7,13 +7,13 @@ use icefield_spec::{Name, ServiceName};
 use super::{Case, Violations};
 
 /// Every placed replica that is wanted and whose node exists.
-pub(super) struct Placed<'a> {
+pub(super) struct PlacedReplicas<'a> {
     /// The nodes. Elsewhere they are named by their index in this list.
     pub(super) hosts: Vec<&'a Host>,
     /// The replicas, sorted by service.
     pub(super) replicas: Vec<Replica<'a>>,
     /// The services, each with the range of its replicas in `replicas`.
-    pub(super) services: Vec<Service<'a>>,
+    pub(super) services: Vec<WantedService<'a>>,
 }
 
 /// A placed replica.
@@ -27,7 +27,7 @@ pub(super) struct Replica<'a> {
 }
 
 /// A wanted service.
-pub(super) struct Service<'a> {
+pub(super) struct WantedService<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) demands: &'a [Demand],
     pub(super) range: Range<usize>,
@@ -35,18 +35,19 @@ pub(super) struct Service<'a> {
     pub(super) whole: bool,
 }
 
-impl<'a> Placed<'a> {
-    pub(super) fn of(&self, service: &Service<'_>) -> &[Replica<'a>] {
+impl<'a> PlacedReplicas<'a> {
+    pub(super) fn of(&self, service: &WantedService<'_>) -> &[Replica<'a>] {
         &self.replicas[service.range.clone()]
     }
 }
 
 /// Finds the demand and the node of each placed replica. Reports replicas that lack either, and replicas for which the
 /// placement contradicts the engine's list of unplaced ones.
-pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed<'a> {
+pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> PlacedReplicas<'a> {
     let hosts: Vec<&Host> = case.hosts.values().collect();
     let numbers: HashMap<&Name, usize> = case.hosts.keys().enumerate().map(|(number, name)| (name, number)).collect();
-    let (mut replicas, mut services) = (Vec::with_capacity(case.placement.len()), Vec::new());
+    let mut replicas = Vec::with_capacity(case.placement.len());
+    let mut services = Vec::new();
     let mut unplaced = unplaced(case, violations);
     for name in case.placement.services().filter(|name| !case.services.contains_key(*name)) {
         for (index, _) in case.placement.service(name.as_str()) {
@@ -56,7 +57,9 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
     for (name, demands) in case.services {
         let mut wanted = wanted(demands);
         let mut unplaced = unplaced.remove(name).unwrap_or_default();
-        let (start, count, mut placed) = (replicas.len(), wanted.len(), 0);
+        let start = replicas.len();
+        let count = wanted.len();
+        let mut placed = 0;
         for (index, at) in case.placement.service(name.as_str()) {
             let Some(demand) = wanted.remove(&index) else {
                 violations.report(|| format!("{name}/{index} is placed but not wanted"));
@@ -77,9 +80,9 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
         for index in unplaced.iter().filter(|index| !wanted.contains_key(*index)) {
             violations.report(|| format!("{name}/{index} is said to fit nowhere but is not wanted"));
         }
-        services.push(Service { name, demands, range: start..replicas.len(), whole: placed == count });
+        services.push(WantedService { name, demands, range: start..replicas.len(), whole: placed == count });
     }
-    Placed { hosts, replicas, services }
+    PlacedReplicas { hosts, replicas, services }
 }
 
 /// Returns the replicas that the engine reports as not placeable, by service.

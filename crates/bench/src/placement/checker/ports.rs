@@ -3,13 +3,14 @@ use std::collections::HashSet;
 use icefield_spec::Port;
 
 use super::Violations;
-use super::placed::Placed;
+use super::placed::PlacedReplicas;
 
 /// Checks that each replica has exactly the ports that it asks for, and that no two replicas on a node share one.
-pub(super) fn check(placed: &Placed<'_>, violations: &mut Violations) {
+pub(super) fn check(placed: &PlacedReplicas<'_>, violations: &mut Violations) {
     let mut taken: HashSet<(usize, u16)> = HashSet::new();
     for replica in &placed.replicas {
-        let (host, at) = (placed.hosts[replica.host], replica.at);
+        let host = placed.hosts[replica.host];
+        let at = replica.at;
         let mut report = |what: String| {
             violations.report(|| format!("{}/{} on {}: {what}", replica.service, replica.index, at.node))
         };

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_spec::Name;
 
-use super::placed::Placed;
+use super::placed::PlacedReplicas;
 use super::{Case, Violations};
 
 /// The sum of what a namespace's placed replicas need.
@@ -15,7 +15,7 @@ struct Need<'a> {
 }
 
 /// Checks that no namespace uses more than its quota.
-pub(super) fn check(case: &Case<'_>, placed: &Placed<'_>, violations: &mut Violations) {
+pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &mut Violations) {
     let mut needs: BTreeMap<&Name, Need<'_>> = BTreeMap::new();
     for demand in placed.replicas.iter().map(|replica| replica.demand) {
         let Some(namespace) = &demand.namespace else { continue };

@@ -1,12 +1,14 @@
 use icefield_placement::{Acceptance, Host};
 
-use super::placed::Placed;
+use super::placed::PlacedReplicas;
 use super::{Case, Violations};
 
 /// Checks what depends on a replica and its node only: revision, the node's acceptance, labels, taints and ties.
-pub(super) fn check(case: &Case<'_>, placed: &Placed<'_>, violations: &mut Violations) {
+pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &mut Violations) {
     for replica in &placed.replicas {
-        let (host, demand, node) = (placed.hosts[replica.host], replica.demand, &replica.at.node);
+        let host = placed.hosts[replica.host];
+        let demand = replica.demand;
+        let node = &replica.at.node;
         let mut report =
             |what: String| violations.report(|| format!("{}/{} on {node}: {what}", replica.service, replica.index));
         if replica.at.revision != demand.revision {

@@ -4,11 +4,16 @@ use icefield_placement::{Acceptance, Demand, Host};
 use icefield_spec::Spread;
 
 use super::domains::{Domain, Domains};
-use super::placed::{Placed, Replica, Service};
+use super::placed::{PlacedReplicas, Replica, WantedService};
 use super::{Case, Violations, single_replica};
 
 /// Checks the rules that count a service's replicas: one per node, and the limits of a spread.
-pub(super) fn check(case: &Case<'_>, placed: &Placed<'_>, domains: &mut Domains<'_>, violations: &mut Violations) {
+pub(super) fn check(
+    case: &Case<'_>,
+    placed: &PlacedReplicas<'_>,
+    domains: &mut Domains<'_>,
+    violations: &mut Violations,
+) {
     for service in &placed.services {
         let replicas = placed.of(service);
         let demands = || service.demands.iter().filter(|demand| !demand.indexes.is_empty());
@@ -30,7 +35,7 @@ pub(super) fn check(case: &Case<'_>, placed: &Placed<'_>, domains: &mut Domains<
     }
 }
 
-fn one_per_node(service: &Service<'_>, replicas: &[Replica<'_>], violations: &mut Violations) {
+fn one_per_node(service: &WantedService<'_>, replicas: &[Replica<'_>], violations: &mut Violations) {
     let mut nodes = HashSet::new();
     for replica in replicas {
         if !nodes.insert(replica.host) {
@@ -51,7 +56,7 @@ pub(super) fn count(replicas: &[Replica<'_>], domain: &Domain) -> BTreeMap<usize
 }
 
 struct Limits<'a> {
-    service: &'a Service<'a>,
+    service: &'a WantedService<'a>,
     spread: &'a Spread,
     domain: &'a Domain,
     counts: &'a BTreeMap<usize, usize>,
@@ -60,7 +65,8 @@ struct Limits<'a> {
 impl Limits<'_> {
     fn max(&self, replicas: &[Replica<'_>], violations: &mut Violations) {
         let Some(max) = self.spread.max else { return };
-        let (name, label) = (self.service.name, &self.spread.label);
+        let name = self.service.name;
+        let label = &self.spread.label;
         for replica in replicas.iter().filter(|replica| self.domain.of(replica.host).is_none()) {
             violations.report(|| format!("{name}/{} is on {}, which has no {label}", replica.index, replica.at.node));
         }
@@ -74,7 +80,8 @@ impl Limits<'_> {
         // If only a part of the service is placed, it cannot be in more domains than it has replicas.
         let least = if self.service.whole { least as usize } else { placed.min(least as usize) };
         if placed > 0 && self.counts.len() < least {
-            let (name, label) = (self.service.name, &self.spread.label);
+            let name = self.service.name;
+            let label = &self.spread.label;
             violations.report(|| format!("{name} is in {} of {label}, fewer than {least}", self.counts.len()));
         }
     }
@@ -89,7 +96,8 @@ impl Limits<'_> {
         let most = open.iter().map(count).max().unwrap_or(0);
         let fewest = open.iter().map(count).min().unwrap_or(0);
         if most - fewest > skew as usize {
-            let (name, label) = (self.service.name, &self.spread.label);
+            let name = self.service.name;
+            let label = &self.spread.label;
             violations.report(|| {
                 format!("{name} has {most} replicas in one {label} and {fewest} in another, a skew above {skew}")
             });

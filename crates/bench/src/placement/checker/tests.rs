@@ -132,10 +132,10 @@ fn what_is_placed_and_what_is_wanted() {
     let lost = |scenario: &mut Scenario| drop(scenario.placement.remove(&"a/1".parse().unwrap()));
     assert_eq!(after(lost), ["a/1 is placed nowhere and nothing is said of it"]);
     assert_eq!(after(|scenario| (lost(scenario), scenario.unplaced.push(nowhere("a/1"))).1), [""; 0]);
-    let said = |replica| after(|scenario| scenario.unplaced.push(nowhere(replica)));
-    assert_eq!(said("a/1"), ["a/1 is placed but said to fit nowhere"]);
-    assert_eq!(said("a/2"), ["a/2 is said to fit nowhere but is not wanted"]);
-    assert_eq!(said("b/0"), ["b/0 is said to fit nowhere but is not wanted"]);
+    let message = |replica| after(|scenario| scenario.unplaced.push(nowhere(replica)));
+    assert_eq!(message("a/1"), ["a/1 is placed but said to fit nowhere"]);
+    assert_eq!(message("a/2"), ["a/2 is said to fit nowhere but is not wanted"]);
+    assert_eq!(message("b/0"), ["b/0 is said to fit nowhere but is not wanted"]);
     let without_reason = |scenario: &mut Scenario| {
         lost(scenario);
         scenario.unplaced.push(Unplaced { reasons: Arc::default(), ..nowhere("a/1") });

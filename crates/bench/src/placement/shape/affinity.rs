@@ -5,11 +5,11 @@
 use icefield_spec::{Affinity, Condition, Service};
 
 use super::basic;
-use crate::placement::fleet::{Fleet, name, service, zone};
+use crate::placement::fleet::{InitialFleet, name, service, zone};
 use crate::placement::sizes::Sizes;
 
 /// Makes services of the five kinds in turn.
-pub(super) fn fleet(sizes: &Sizes) -> Fleet {
+pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = basic::nodes(sizes);
     for (number, replicas) in (0..).zip(sizes.split_apart()) {
         let mut service = service(number, replicas, basic::CPU, basic::MEMORY);
@@ -24,7 +24,9 @@ fn rule(number: u32, service: &mut Service) {
         |before: u32, label: &str| vec![Affinity { service: name("service", number - before), label: label.into() }];
     let rules = &mut service.rules;
     match number % 5 {
-        0 => drop(rules.require.insert("zone".into(), Condition::one_of([zone(number / 5)]))),
+        0 => {
+            rules.require.insert("zone".into(), Condition::one_of([zone(number / 5)]));
+        }
         1 => rules.keep_with = near(1, "zone"),
         2 => rules.keep_from = near(2, "zone"),
         3 => rules.keep_from = near(0, "node"),

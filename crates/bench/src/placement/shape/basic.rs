@@ -1,6 +1,6 @@
 //! Services that need only CPU and memory, on equal nodes.
 
-use crate::placement::fleet::{Fleet, host, name, service};
+use crate::placement::fleet::{InitialFleet, host, name, service};
 use crate::placement::sizes::Sizes;
 
 /// The CPU that a replica needs in scheduler_perf, in thousandths of a core.
@@ -9,7 +9,7 @@ pub(super) const CPU: u64 = 100;
 pub(super) const MEMORY: u64 = 500 << 20;
 
 /// Makes equal services on equal nodes.
-pub(super) fn fleet(sizes: &Sizes) -> Fleet {
+pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = nodes(sizes);
     for (number, replicas) in (0..).zip(sizes.split(Sizes::OF_A_SERVICE)) {
         fleet.add_service(name("service", number), &service(number, replicas, CPU, MEMORY));
@@ -19,10 +19,11 @@ pub(super) fn fleet(sizes: &Sizes) -> Fleet {
 
 /// Makes the nodes of scheduler_perf, with 4 cores and 32 GiB each. They are larger if the replicas would fill more
 /// than half of that.
-pub(super) fn nodes(sizes: &Sizes) -> Fleet {
+pub(super) fn nodes(sizes: &Sizes) -> InitialFleet {
     let each = u64::from(sizes.replicas.div_ceil(sizes.nodes));
-    let (cpu, memory) = ((2 * each * CPU).max(4_000), (2 * each * MEMORY).max(32 << 30));
-    let mut fleet = Fleet::default();
+    let cpu = (2 * each * CPU).max(4_000);
+    let memory = (2 * each * MEMORY).max(32 << 30);
+    let mut fleet = InitialFleet::default();
     for number in 0..sizes.nodes {
         fleet.add_host(host(number, cpu, memory));
     }

@@ -8,7 +8,7 @@ use icefield_placement::Acceptance;
 use super::basic;
 use super::batches::{Batches, asked};
 use crate::placement::fleet::{host, name};
-use crate::placement::run::Run;
+use crate::placement::run::ShapeRun;
 use crate::placement::sizes::Sizes;
 use crate::placement::timed_engine::TimedEngine;
 use crate::random::Random;
@@ -18,7 +18,7 @@ const REMOVAL: u32 = 10;
 
 /// Runs the shape. Everything after adding the nodes is timed. With `inspect`, the placement is checked after every
 /// batch.
-pub(super) fn run(sizes: &Sizes, inspect: bool) -> Run {
+pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     let mut engine = TimedEngine::new(basic::nodes(sizes));
     engine.solve();
     engine.take_timings();
@@ -36,7 +36,7 @@ pub(super) fn run(sizes: &Sizes, inspect: bool) -> Run {
         }
     }
     let timings = engine.take_timings();
-    let mut run = Run::new(&mut engine, timings, timings.total(), timings.placed + timings.moved, false);
+    let mut run = ShapeRun::new(&mut engine, timings, timings.total(), timings.placed + timings.moved, false);
     run.more = BTreeMap::from([
         ("batches", u64::from(number)),
         ("moved", timings.moved),

@@ -4,12 +4,12 @@ use icefield_placement::Demand;
 
 use super::basic;
 use crate::placement::fleet::{name, service};
-use crate::placement::run::Run;
+use crate::placement::run::ShapeRun;
 use crate::placement::sizes::Sizes;
 use crate::placement::timed_engine::TimedEngine;
 
 /// Runs the shape. Everything after adding the nodes is timed.
-pub(super) fn run(sizes: &Sizes) -> Run {
+pub(super) fn run(sizes: &Sizes) -> ShapeRun {
     let services = sizes.services.unwrap_or_else(|| sizes.replicas.div_ceil(sizes.nodes));
     let sizes = Sizes { replicas: services.saturating_mul(sizes.nodes), ..*sizes };
     let mut engine = TimedEngine::new(basic::nodes(&sizes));
@@ -22,5 +22,5 @@ pub(super) fn run(sizes: &Sizes) -> Run {
     }
     engine.solve();
     let timings = engine.take_timings();
-    Run::new(&mut engine, timings, timings.feed + timings.solve, timings.placed, true)
+    ShapeRun::new(&mut engine, timings, timings.feed + timings.solve, timings.placed, true)
 }

@@ -11,7 +11,7 @@ mod unschedulable;
 
 use clap::ValueEnum;
 
-use super::run::Run;
+use super::run::ShapeRun;
 use super::sizes::Sizes;
 use super::timed_engine::TimedEngine;
 
@@ -85,7 +85,7 @@ impl Shape {
     }
 
     /// Runs the shape once.
-    pub(crate) fn run(self, sizes: &Sizes) -> Run {
+    pub(crate) fn run(self, sizes: &Sizes) -> ShapeRun {
         match self {
             Self::Basic => cold(basic::fleet(sizes)),
             Self::Spread => cold(spread::fleet(sizes)),
@@ -98,7 +98,7 @@ impl Shape {
     }
 
     /// Runs a shape with batches once more and checks the placement after every batch. Returns `None` for other shapes.
-    pub(crate) fn inspect(self, sizes: &Sizes) -> Option<Run> {
+    pub(crate) fn inspect(self, sizes: &Sizes) -> Option<ShapeRun> {
         match self {
             Self::Churn => Some(churn::run(sizes, true)),
             Self::Unschedulable => Some(unschedulable::run(sizes, true)),
@@ -108,11 +108,11 @@ impl Shape {
 }
 
 /// Places everything at once. Only the decision is timed.
-fn cold(fleet: super::fleet::Fleet) -> Run {
+fn cold(fleet: super::fleet::InitialFleet) -> ShapeRun {
     let mut engine = TimedEngine::new(fleet);
     engine.solve();
     let timings = engine.take_timings();
-    Run::new(&mut engine, timings, timings.solve, timings.placed, true)
+    ShapeRun::new(&mut engine, timings, timings.solve, timings.placed, true)
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 use icefield_placement::Demand;
 use icefield_spec::{Name, ServiceName};
 
-use crate::placement::fleet::{Fleet, host, name, service};
-use crate::placement::run::Run;
+use crate::placement::fleet::{InitialFleet, host, name, service};
+use crate::placement::run::ShapeRun;
 use crate::placement::sizes::{Sizes, split};
 use crate::placement::timed_engine::TimedEngine;
 
@@ -19,10 +19,10 @@ const MEMORY: u64 = 500 << 20;
 
 /// Runs the shape. A fifth of the replicas has high priority. The others fill the nodes, with more replicas than asked
 /// for if that takes more.
-pub(super) fn run(sizes: &Sizes) -> Run {
+pub(super) fn run(sizes: &Sizes) -> ShapeRun {
     let high = (sizes.replicas / 5).max(1);
     let low_each = (sizes.replicas - high).div_ceil(sizes.nodes).max(4);
-    let mut fleet = Fleet::default();
+    let mut fleet = InitialFleet::default();
     for number in 0..sizes.nodes {
         let cpu = u64::from(low_each) * LOW_CPU + SPARE_CPU;
         fleet.add_host(host(number, cpu, u64::from(low_each) * 2 * MEMORY));
@@ -44,7 +44,7 @@ pub(super) fn run(sizes: &Sizes) -> Run {
     let timings = engine.take_timings();
     let low_unplaced = engine.unplaced().iter().filter(|unplaced| is_low(&unplaced.replica.service)).count() as u64;
     let high_unplaced = engine.unplaced().len() as u64 - low_unplaced;
-    let mut run = Run::new(&mut engine, timings, timings.total(), u64::from(high) - high_unplaced, false);
+    let mut run = ShapeRun::new(&mut engine, timings, timings.total(), u64::from(high) - high_unplaced, false);
     // Replicas of low priority may stay unplaced after they were preempted, but only if no node has room for them.
     run.impossible = low_unplaced.saturating_sub(room_for_low(&engine));
     let spare = u64::from(sizes.nodes) * SPARE_CPU;

@@ -4,11 +4,11 @@
 use icefield_spec::Spread;
 
 use super::basic;
-use crate::placement::fleet::{Fleet, name, service};
+use crate::placement::fleet::{InitialFleet, name, service};
 use crate::placement::sizes::Sizes;
 
 /// Makes equal services that are all spread.
-pub(super) fn fleet(sizes: &Sizes) -> Fleet {
+pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = basic::nodes(sizes);
     for (number, replicas) in (0..).zip(sizes.split(Sizes::OF_A_SERVICE)) {
         let mut service = service(number, replicas, basic::CPU, basic::MEMORY);

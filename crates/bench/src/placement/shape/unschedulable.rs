@@ -8,13 +8,13 @@ use icefield_spec::Condition;
 use super::basic;
 use super::batches::Batches;
 use crate::placement::fleet::{name, service};
-use crate::placement::run::Run;
+use crate::placement::run::ShapeRun;
 use crate::placement::sizes::{Sizes, split};
 use crate::placement::timed_engine::TimedEngine;
 
 /// Runs the shape. Timing begins once the engine has found that the impossible replicas fit nowhere. With `inspect`,
 /// the placement is checked after every batch.
-pub(super) fn run(sizes: &Sizes, inspect: bool) -> Run {
+pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     let impossible = sizes.replicas / 10;
     let mut fleet = basic::nodes(sizes);
     let cores = fleet.hosts.values().map(|host| host.cpu.millis()).max().unwrap_or(0);
@@ -42,7 +42,7 @@ pub(super) fn run(sizes: &Sizes, inspect: bool) -> Run {
         number += 1;
     }
     let timings = engine.take_timings();
-    let mut run = Run::new(&mut engine, timings, timings.total(), timings.placed, false);
+    let mut run = ShapeRun::new(&mut engine, timings, timings.total(), timings.placed, false);
     run.impossible = u64::from(impossible);
     run.more = BTreeMap::from([("batches", number), ("impossible", u64::from(impossible))]);
     run

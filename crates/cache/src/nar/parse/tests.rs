@@ -100,7 +100,7 @@ struct Builder {
 }
 
 impl Builder {
-    fn tell(&mut self, event: Event<'_>) {
+    fn record(&mut self, event: Event<'_>) {
         match event {
             Event::Directory => self.open.push(BTreeMap::new()),
             Event::Entry(name) => self.names.push(name.to_vec()),
@@ -125,7 +125,9 @@ impl Builder {
         // Removes the names of the folder's own entries, so that the last name is the folder's.
         self.names.truncate(self.open.len());
         match self.open.last_mut() {
-            Some(folder) => drop(folder.insert(self.names.last().unwrap().clone(), tree)),
+            Some(folder) => {
+                folder.insert(self.names.last().unwrap().clone(), tree);
+            }
             None => self.whole = Some(tree),
         }
     }
@@ -142,7 +144,7 @@ fn read(bytes: &[u8], piece: usize) -> io::Result<Tree> {
     for piece in bytes.chunks(piece) {
         parser.read(piece, &mut |event| {
             builder.entry_named(event);
-            builder.tell(event);
+            builder.record(event);
             Ok(())
         })?;
     }
@@ -238,7 +240,7 @@ fn a_listing_says_what_is_where() {
     let bin = Tree::Folder([(b"a\"b".to_vec(), file(b"hello")), (b"c".to_vec(), Tree::Link(b"a".to_vec()))].into());
     let bytes = nar(&Tree::Folder([(b"bin".to_vec(), bin), (b"empty".to_vec(), Tree::Folder([].into()))].into()));
     let (mut parser, mut listing) = (Parser::default(), Listing::new(Vec::new()).unwrap());
-    parser.read(&bytes, &mut |event| listing.tell(event)).unwrap();
+    parser.read(&bytes, &mut |event| listing.record(event)).unwrap();
     let listing: serde_json::Value = serde_json::from_slice(&listing.finish().unwrap()).unwrap();
     let offset = listing["root"]["entries"]["bin"]["entries"]["a\"b"]["narOffset"].as_u64().unwrap() as usize;
     assert_eq!(&bytes[offset..offset + 5], b"hello");

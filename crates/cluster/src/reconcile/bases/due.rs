@@ -1,7 +1,7 @@
 use icefield_api::{RolloutPhase, SystemEntry, SystemState};
 use icefield_spec::{Strategy, Timestamp, Wait};
 
-use super::view::{BaseView, Member, Standing};
+use super::view::{BaseView, Member, NodeProgress};
 use crate::observe::Observations;
 use crate::state::{BaseStep, SwitchProgress};
 use crate::{Command, State};
@@ -55,7 +55,7 @@ impl BaseView<'_> {
         if !rollout.is_under_way() {
             return if rollout.is_over() { self.late() } else { None };
         }
-        let under_way = || self.members.iter().filter(|member| member.standing == Standing::UnderWay);
+        let under_way = || self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
         if let Some(reason) = under_way().find_map(|member| self.failure(member)) {
             return Some(BaseStep::Fail { reason });
         }
@@ -117,15 +117,18 @@ impl BaseView<'_> {
     /// Returns true if every node runs the target system, or cannot or must not switch to it now.
     fn is_through(&self) -> bool {
         let passed = |member: &Member<'_>| {
-            matches!(member.standing, Standing::Through | Standing::Away | Standing::Unable | Standing::Held)
+            matches!(
+                member.progress,
+                NodeProgress::Through | NodeProgress::Away | NodeProgress::Unable | NodeProgress::Held
+            )
         };
-        let is_any = self.members.iter().any(|member| member.standing != Standing::Away);
-        let stood = match self.record.rollout.phase {
+        let is_any = self.members.iter().any(|member| member.progress != NodeProgress::Away);
+        let has_passed = match self.record.rollout.phase {
             // A held rollout is only complete if no node took part in the trial.
-            RolloutPhase::Held => self.count(Standing::Through) == 0,
+            RolloutPhase::Held => self.count(NodeProgress::Through) == 0,
             _ => true,
         };
-        self.members.iter().all(passed) && (is_any || self.declared == 0) && stood
+        self.members.iter().all(passed) && (is_any || self.declared == 0) && has_passed
     }
 
     fn trial(&self) -> Option<BaseStep> {
@@ -134,11 +137,11 @@ impl BaseView<'_> {
             Strategy::Canary { share, wait } if !self.is_going_back() => (share.of(able) as usize, wait),
             _ => return Some(BaseStep::Proceed),
         };
-        let tried = self.count(Standing::Through) + self.count(Standing::UnderWay);
+        let tried = self.count(NodeProgress::Through) + self.count(NodeProgress::UnderWay);
         if tried < share {
             return self.advance(share - tried);
         }
-        if self.count(Standing::UnderWay) > 0 || share == 0 {
+        if self.count(NodeProgress::UnderWay) > 0 || share == 0 {
             return None;
         }
         match (self.record.rollout.phase, wait) {
@@ -160,7 +163,7 @@ impl BaseView<'_> {
     /// Returns the next step after the rollout has ended: nodes that join or come back later follow, and one that fails
     /// is left as it is.
     fn late(&self) -> Option<BaseStep> {
-        let mut under_way = self.members.iter().filter(|member| member.standing == Standing::UnderWay);
+        let mut under_way = self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
         let failed = under_way.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
         match failed {
             Some((node, reason)) => Some(BaseStep::Leave { node, reason }),

@@ -6,5 +6,5 @@ mod waits;
 mod waves;
 
 pub(super) use due::due;
-pub(crate) use view::{BaseView, Standing};
+pub(crate) use view::{BaseView, NodeProgress};
 pub(crate) use waits::base_waits_for;

@@ -4,7 +4,7 @@ use icefield_spec::{Base, Millis, Name, Revision, Timestamp, Update};
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::standing::{Known, Standing as ReplicaStanding};
+use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::{BaseNode, BaseRecord};
 
 /// The label that names a node's zone. Nodes without it form a zone together.
@@ -12,7 +12,7 @@ const ZONE: &str = "zone";
 
 /// The progress of a node of a base.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum NodeProgress {
     /// Its agent cannot switch systems, so the node is skipped.
     Unable,
     /// The node keeps its present system until the base gets another one.
@@ -37,7 +37,7 @@ pub(crate) struct Member<'a> {
     pub(super) asked: Option<&'a BaseNode>,
     /// The agent's report about the system that the node was asked to run last.
     pub(super) report: Option<&'a SystemReport>,
-    pub(super) standing: Standing,
+    pub(super) progress: NodeProgress,
 }
 
 /// A base with everything that the next step of its rollout depends on.
@@ -69,37 +69,37 @@ impl<'a> BaseView<'a> {
         let mut members = Vec::new();
         for node in own {
             declared += 1;
-            let Some((known, of)) = state.nodes.get_key_value(&node.name).filter(|(_, of)| !of.removed) else {
+            let Some((view, of)) = state.nodes.get_key_value(&node.name).filter(|(_, of)| !of.removed) else {
                 continue;
             };
-            let asked = record.nodes.get(known);
-            let observed = seen.node(known.as_str());
+            let asked = record.nodes.get(view);
+            let observed = seen.node(view.as_str());
             let system = observed.and_then(|observed| observed.system.as_ref());
             let report = system.filter(|report| asked.is_some_and(|asked| report.asked == asked.asked));
-            let standing = match asked {
-                _ if observed.is_some() && system.is_none() => Standing::Unable,
-                Some(asked) if asked.held => Standing::Held,
-                Some(asked) if asked.system == record.target && asked.progress.is_proven() => Standing::Through,
+            let progress = match asked {
+                _ if observed.is_some() && system.is_none() => NodeProgress::Unable,
+                Some(asked) if asked.held => NodeProgress::Held,
+                Some(asked) if asked.system == record.target && asked.progress.is_proven() => NodeProgress::Through,
                 Some(asked) if asked.system == record.target && asked.asked >= record.rollout.started => {
-                    Standing::UnderWay
+                    NodeProgress::UnderWay
                 }
-                _ if of.lost => Standing::Away,
-                _ if observed.is_none() || seen.health().is_suspect(known.as_str()) => Standing::Unknown,
-                _ => Standing::Old,
+                _ if of.lost => NodeProgress::Away,
+                _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
+                _ => NodeProgress::Old,
             };
             let zone = node.labels().get(ZONE).cloned().unwrap_or_default();
-            members.push(Member { node: known, zone, asked, report, standing });
+            members.push(Member { node: view, zone, asked, report, progress });
         }
         Self { state, seen, name, update: base.update(), record, members, declared, now }
     }
 
-    pub(crate) fn count(&self, standing: Standing) -> usize {
-        self.members.iter().filter(|member| member.standing == standing).count()
+    pub(crate) fn count(&self, progress: NodeProgress) -> usize {
+        self.members.iter().filter(|member| member.progress == progress).count()
     }
 
     /// Returns the number of nodes that can switch systems.
     pub(crate) fn able(&self) -> usize {
-        self.members.len() - self.count(Standing::Unable)
+        self.members.len() - self.count(NodeProgress::Unable)
     }
 
     pub(super) fn target(&self) -> Revision {
@@ -135,8 +135,8 @@ impl<'a> BaseView<'a> {
             if !is_settled || !services.contains_key(&replica.service) {
                 return false;
             }
-            let known = Known::new(self.state, self.seen, (*replica).clone(), self.update.healthy_for, self.now);
-            known.standing != ReplicaStanding::Proven
+            let view = ReplicaView::new(self.state, self.seen, (*replica).clone(), self.update.healthy_for, self.now);
+            view.health != ReplicaHealth::Proven
         });
         unwell.map(|(replica, _)| replica.clone())
     }

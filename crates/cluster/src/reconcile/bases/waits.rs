@@ -1,7 +1,7 @@
 use icefield_api::{RolloutPhase, SystemState};
 use icefield_spec::{Strategy, Wait};
 
-use super::view::{BaseView, Standing};
+use super::view::{BaseView, NodeProgress};
 
 /// Says what the rollout of a base that is under way waits for.
 pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
@@ -21,7 +21,7 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     if view.members.is_empty() {
         return Some("waits for a node to join".into());
     }
-    if let Some(member) = view.members.iter().find(|member| member.standing == Standing::UnderWay) {
+    if let Some(member) = view.members.iter().find(|member| member.progress == NodeProgress::UnderWay) {
         let node = member.node;
         let left = view.state.placed.on_node(node.as_str()).count();
         return Some(match member.report {
@@ -42,6 +42,6 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     if !view.seen.health().held.is_empty() {
         return Some("waits for the nodes that went silent together to answer or to be declared lost".into());
     }
-    let unknown = view.members.iter().find(|member| member.standing == Standing::Unknown)?;
+    let unknown = view.members.iter().find(|member| member.progress == NodeProgress::Unknown)?;
     Some(format!("waits to hear of {}", unknown.node))
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use icefield_spec::Name;
 
-use super::view::{BaseView, Member, Standing};
+use super::view::{BaseView, Member, NodeProgress};
 
 /// The choice of the next nodes.
 ///
@@ -16,7 +16,7 @@ impl BaseView<'_> {
         if !self.seen.health().held.is_empty() {
             return Vec::new();
         }
-        let old: Vec<&Member<'_>> = self.members.iter().filter(|member| member.standing == Standing::Old).collect();
+        let old: Vec<&Member<'_>> = self.members.iter().filter(|member| member.progress == NodeProgress::Old).collect();
         let moving: Vec<&Member<'_>> = self.members.iter().filter(|member| self.may_be_moving(member)).collect();
         let zones: BTreeSet<&str> = moving.iter().map(|member| member.zone.as_str()).collect();
         // Nodes that came back or changed zones may exceed the limit. Then those that are switching must first complete
@@ -30,9 +30,10 @@ impl BaseView<'_> {
             return next;
         }
         // The next zone waits for its nodes without recent heartbeats, until they are back or lost.
-        let left = self.members.iter().filter(|member| matches!(member.standing, Standing::Old | Standing::Unknown));
+        let left =
+            self.members.iter().filter(|member| matches!(member.progress, NodeProgress::Old | NodeProgress::Unknown));
         let zone = zones.first().copied().or_else(|| left.map(|member| member.zone.as_str()).min());
-        let down = |member: &&Member<'_>| member.standing == Standing::Unknown || self.may_be_moving(member);
+        let down = |member: &&Member<'_>| member.progress == NodeProgress::Unknown || self.may_be_moving(member);
         let down = self.members.iter().filter(down).count();
         let spared = (self.update.max_unavailable as usize).saturating_sub(down).min(most);
         let of_zone = old.iter().filter(|member| Some(member.zone.as_str()) == zone);
@@ -49,10 +50,10 @@ impl BaseView<'_> {
     /// Returns true if a node may be switching systems: its agent reports that, or has not answered the question yet.
     fn may_be_moving(&self, member: &Member<'_>) -> bool {
         let is_unproven = || member.asked.is_some_and(|asked| !asked.progress.is_proven());
-        match member.standing {
-            Standing::UnderWay => true,
-            Standing::Unknown => is_unproven(),
-            Standing::Old => is_unproven() && member.report.is_none_or(|report| !report.state.is_final()),
+        match member.progress {
+            NodeProgress::UnderWay => true,
+            NodeProgress::Unknown => is_unproven(),
+            NodeProgress::Old => is_unproven() && member.report.is_none_or(|report| !report.state.is_final()),
             _ => false,
         }
     }

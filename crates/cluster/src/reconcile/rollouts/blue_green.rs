@@ -1,11 +1,11 @@
 use icefield_api::RolloutPhase;
 use icefield_spec::Wait;
 
-use super::view::View;
+use super::view::RolloutView;
 use crate::state::RolloutStep;
 
 /// The blue/green strategy: all new replicas start beside the old ones, and then take over at once.
-impl View<'_> {
+impl RolloutView<'_> {
     pub(super) fn blue_green(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;
         if rollout.phase == RolloutPhase::Switched {
@@ -16,18 +16,20 @@ impl View<'_> {
             return Some(RolloutStep::Drop { indexes: useless });
         }
         // On the way back, replicas that have the good revision already need no replacement.
-        let is_old = |known: &&_| !self.is_new(known);
-        let old = self.own.iter().filter(is_old).filter(|known| !self.is_going_back() || known.assignment.is_some());
+        let is_old = |replica: &&_| !self.is_new(replica);
+        let old =
+            self.own.iter().filter(is_old).filter(|replica| !self.is_going_back() || replica.assignment.is_some());
         if old.count() == 0 {
             return None;
         }
         // Additional replicas of an undone rollout must go before new ones start, or there would be three times as
         // many. The wait is limited, because the replicas that they stand in for may never serve again.
-        let is_left = self.surge.iter().any(|known| self.is_left_over(known));
+        let is_left = self.surge.iter().any(|replica| self.is_left_over(replica));
         if is_left && self.green.is_empty() && !self.has_passed(self.service.update.deadline) {
             return None;
         }
-        let (count, green) = (self.own.len(), self.green.len());
+        let count = self.own.len();
+        let green = self.green.len();
         if green < count {
             let indexes = self.record.unused(self.service.replicas).take(count - green).collect();
             return Some(RolloutStep::Add { indexes, hidden: true });
@@ -36,7 +38,7 @@ impl View<'_> {
             let indexes = rollout.green.iter().rev().take(green - count).copied().collect();
             return Some(RolloutStep::Drop { indexes });
         }
-        if !self.green.iter().all(|known| self.is_proven(known)) {
+        if !self.green.iter().all(|replica| self.is_proven(replica)) {
             return None;
         }
         match (rollout.phase, self.wait()) {

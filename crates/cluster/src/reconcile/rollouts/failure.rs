@@ -2,8 +2,8 @@ use icefield_api::{ReplicaState, RolloutPhase, RolloutState};
 use icefield_plan::RESTARTS_SCHEMA;
 use icefield_spec::{Millis, Timestamp};
 
-use super::view::View;
-use crate::reconcile::standing::{Known, Standing};
+use super::view::RolloutView;
+use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
 /// The number of crashes that a new replica may have for whatever it needs and does not find yet.
 const CRASHES: u32 = 3;
@@ -11,91 +11,89 @@ const CRASHES: u32 = 3;
 /// The part of a step's deadline for which a replica that crashes is tried: a quarter.
 const TRIED_FOR: u64 = 4;
 
-impl View<'_> {
+impl RolloutView<'_> {
     /// Returns the reason for which the rollout has failed, if its replicas show a failure.
     pub(super) fn failure(&self) -> Option<String> {
-        let own = self.own.iter().find_map(|known| {
-            let advanced = self.is_advanced(known);
-            self.failure_of(known, advanced, advanced)
+        let own = self.own.iter().find_map(|replica| {
+            let advanced = self.is_advanced(replica);
+            self.failure_of(replica, advanced, advanced)
         });
         let needs_more = self.service.update.requires_surge();
         let beside = || {
             let mut beside = self.surge.iter().chain(&self.green);
-            beside.find_map(|known| self.failure_of(known, true, needs_more))
+            beside.find_map(|replica| self.failure_of(replica, true, needs_more))
         };
         own.or_else(beside)
     }
 
-    /// Returns the reason for which `known` makes the rollout fail, if it does. `advanced` is true if this rollout
+    /// Returns the reason for which `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
     /// started the replica, and `needs_room` if the rollout cannot go on without a node for it.
-    fn failure_of(&self, known: &Known<'_>, advanced: bool, needs_room: bool) -> Option<String> {
+    fn failure_of(&self, replica: &ReplicaView<'_>, advanced: bool, needs_room: bool) -> Option<String> {
         // The rollout is not to blame if the node does not answer.
-        if matches!(known.standing, Standing::Proven | Standing::Unknown) {
+        if matches!(replica.health, ReplicaHealth::Proven | ReplicaHealth::Unknown) {
             return None;
         }
-        let waits_for_room = needs_room && known.standing == Standing::Nowhere;
-        if !self.is_new(known) && !waits_for_room {
+        let waits_for_room = needs_room && replica.health == ReplicaHealth::Nowhere;
+        if !self.is_new(replica) && !waits_for_room {
             return None;
         }
         if advanced && self.record.rollout.state == RolloutState::Progressing {
-            let early = self.missing_driver(known).or_else(|| self.crashes(known));
+            let early = self.missing_driver(replica).or_else(|| self.crashes(replica));
             if early.is_some() {
                 return early;
             }
         }
-        self.overdue(known)
+        self.overdue(replica)
     }
 
-    fn missing_driver(&self, known: &Known<'_>) -> Option<String> {
-        let (assignment, report) = (known.assignment?, known.report?);
+    fn missing_driver(&self, replica: &ReplicaView<'_>) -> Option<String> {
+        let assignment = replica.assignment?;
+        let report = replica.report?;
         if report.state != ReplicaState::Failed {
             return None;
         }
         let kind = self.record.units.get(&assignment.revision)?.unit.run.kind();
         let node = &assignment.node;
         let has = self.state.nodes.get(node)?.drivers.iter().any(|driver| driver == kind);
-        (!has).then(|| format!("{} cannot start on {node}: its agent has no driver for {kind}", known.replica))
+        (!has).then(|| format!("{} cannot start on {node}: its agent has no driver for {kind}", replica.id))
     }
 
-    /// Returns the reason if `known` has taken longer than one step may take.
-    fn overdue(&self, known: &Known<'_>) -> Option<String> {
+    /// Returns the reason if `replica` has taken longer than one step may take.
+    fn overdue(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let deadline = self.service.update.deadline;
-        if self.time_since(self.started(known).max(self.stopped_serving(known))) < deadline {
+        if self.time_since(self.started(replica).max(self.stopped_serving(replica))) < deadline {
             return None;
         }
-        let Some(assignment) = known.assignment else {
+        let Some(assignment) = replica.assignment else {
             // The revision is not to blame for a lack of room while nodes are missing.
             let missing =
                 self.state.nodes.iter().any(|(node, record)| record.lost && self.state.declares(node.as_str()))
                     || !self.seen.health().suspects.is_empty()
-                    || self.state.holders.get(&known.replica).is_some();
-            return (!missing).then(|| format!("{} fits on no node", known.replica));
+                    || self.state.holders.get(&replica.id).is_some();
+            return (!missing).then(|| format!("{} fits on no node", replica.id));
         };
-        let what = match known.report {
+        let what = match replica.report {
             None => "its agent has not taken it up".to_owned(),
-            Some(_) if known.serves() => "healthy, but not for long enough".to_owned(),
+            Some(_) if replica.serves() => "healthy, but not for long enough".to_owned(),
             Some(report) => match &report.message {
                 Some(message) => format!("{}: {message}", report.state),
                 None => report.state.to_string(),
             },
         };
         let health = self.record.units.get(&assignment.revision).and_then(|planned| planned.unit.health.as_ref());
-        let advice = match health.filter(|health| health.grace > deadline && !known.serves()) {
+        let advice = match health.filter(|health| health.grace > deadline && !replica.serves()) {
             Some(health) => format!("; the update's deadline is shorter than the check's grace ({})", health.grace),
-            None if !known.serves() && health.is_some() => {
+            None if !replica.serves() && health.is_some() => {
                 "; if it only needs longer to start, a longer `grace` of its check gives it the time".into()
             }
             None => String::new(),
         };
-        Some(format!(
-            "{} on {} did not prove itself within {deadline} ({what}){advice}",
-            known.replica, assignment.node
-        ))
+        Some(format!("{} on {} did not prove itself within {deadline} ({what}){advice}", replica.id, assignment.node))
     }
 
-    /// Returns the time since when `known` has had to prove itself.
-    fn started(&self, known: &Known<'_>) -> Timestamp {
-        self.record.rollout.stepped.max(self.decided(known))
+    /// Returns the time since when `replica` has had to prove itself.
+    fn started(&self, replica: &ReplicaView<'_>) -> Timestamp {
+        self.record.rollout.stepped.max(self.decided(replica))
     }
 
     fn time_since(&self, start: Timestamp) -> Millis {
@@ -108,9 +106,9 @@ impl View<'_> {
     /// Returns the time since when a replica does not serve, while the rollout only waits for time to pass. The replica
     /// served before, so it has the whole time of a step again. Returns
     /// [`Timestamp::EPOCH`] in other phases.
-    fn stopped_serving(&self, known: &Known<'_>) -> Timestamp {
+    fn stopped_serving(&self, replica: &ReplicaView<'_>) -> Timestamp {
         let waits = matches!(self.record.rollout.phase, RolloutPhase::Held | RolloutPhase::Switched);
-        let Some((assignment, report)) = known.assignment.zip(known.report).filter(|_| waits) else {
+        let Some((assignment, report)) = replica.assignment.zip(replica.report).filter(|_| waits) else {
             return Timestamp::EPOCH;
         };
         let age = self.seen.age(assignment.node.as_str(), report, self.now);
@@ -124,41 +122,42 @@ impl View<'_> {
         if rollout.state != RolloutState::Progressing || rollout.rests() {
             return None;
         }
-        let failed_before = |known: &&Known<'_>| {
-            let is_failed = known.report.is_some_and(|report| report.state == ReplicaState::Failed);
-            is_failed && self.is_new(known) && self.decided(known) < rollout.started && self.can_restart(known)
+        let failed_before = |replica: &&ReplicaView<'_>| {
+            let is_failed = replica.report.is_some_and(|report| report.state == ReplicaState::Failed);
+            is_failed && self.is_new(replica) && self.decided(replica) < rollout.started && self.can_restart(replica)
         };
-        self.own.iter().chain(&self.surge).chain(&self.green).find(failed_before).map(|known| known.replica.index)
+        self.own.iter().chain(&self.surge).chain(&self.green).find(failed_before).map(|replica| replica.id.index)
     }
 
     /// Returns true if the replica's agent knows restarts.
-    fn can_restart(&self, known: &Known<'_>) -> bool {
-        let node = known.assignment.and_then(|assignment| self.state.nodes.get(&assignment.node));
+    fn can_restart(&self, replica: &ReplicaView<'_>) -> bool {
+        let node = replica.assignment.and_then(|assignment| self.state.nodes.get(&assignment.node));
         node.is_some_and(|record| record.plan_schema >= RESTARTS_SCHEMA)
     }
 
     /// Returns the time of the last decision about the replica.
-    fn decided(&self, known: &Known<'_>) -> Timestamp {
-        self.state.placed.decision(&known.replica).map_or(Timestamp::EPOCH, |decision| decision.at)
+    fn decided(&self, replica: &ReplicaView<'_>) -> Timestamp {
+        self.state.placed.decision(&replica.id).map_or(Timestamp::EPOCH, |decision| decision.at)
     }
 
-    /// Returns the reason if `known` has crashed too often: more often than its restart policy allows, or again and
+    /// Returns the reason if `replica` has crashed too often: more often than its restart policy allows, or again and
     /// again for a part of the step's time. A program that ends at once because its database is not there yet has not
     /// failed. During a retry, crashes from before it do not count: such replicas have the whole time of a step.
-    fn crashes(&self, known: &Known<'_>) -> Option<String> {
-        let (assignment, report) = (known.assignment?, known.report?);
-        let is_retried = self.record.rollout.from.is_none() && self.decided(known) < self.record.rollout.started;
+    fn crashes(&self, replica: &ReplicaView<'_>) -> Option<String> {
+        let assignment = replica.assignment?;
+        let report = replica.report?;
+        let is_retried = self.record.rollout.from.is_none() && self.decided(replica) < self.record.rollout.started;
         if report.state != ReplicaState::Failed || is_retried {
             return None;
         }
         let policy =
             self.record.units.get(&assignment.revision).map(|planned| planned.unit.restart).unwrap_or_default();
         let had_its_chance = report.restarts >= CRASHES
-            && self.time_since(self.started(known)) >= self.service.update.deadline / TRIED_FOR;
+            && self.time_since(self.started(replica)) >= self.service.update.deadline / TRIED_FOR;
         if !had_its_chance && !policy.is_exhausted(report.restarts) {
             return None;
         }
         let because = report.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-        Some(format!("{} ended {} times on {}{because}", known.replica, report.restarts, assignment.node))
+        Some(format!("{} ended {} times on {}{because}", replica.id, report.restarts, assignment.node))
     }
 }

@@ -14,21 +14,21 @@ mod waits;
 use icefield_api::{RolloutAction, RolloutPhase};
 use icefield_spec::Timestamp;
 
-use super::dependencies::Unmet;
-use super::wanted::Wanted;
+use super::dependencies::UnmetDependency;
+use super::desired_replicas::DesiredReplicas;
 use crate::observe::Observations;
 use crate::state::RolloutStep;
 use crate::{Command, State};
-use view::View;
+use view::RolloutView;
 
 pub(crate) use waits::waits_for;
 
 /// Returns the next step of each rollout that can go on.
-pub(super) fn due(state: &State, seen: &Observations, wanted: &Wanted, now: Timestamp) -> Vec<Command> {
+pub(super) fn due(state: &State, seen: &Observations, wanted: &DesiredReplicas, now: Timestamp) -> Vec<Command> {
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
     let due = spec.services.iter().filter_map(|(name, service)| {
         let record = state.services.get(name)?;
-        let view = View::new(state, seen, wanted, name, service, record, now)?;
+        let view = RolloutView::new(state, seen, wanted, name, service, record, now)?;
         if let Some(index) = view.to_try_again() {
             let action = RolloutAction::RestartReplica(index);
             return Some(Command::Steer { at: now, service: name.clone(), action });
@@ -39,7 +39,7 @@ pub(super) fn due(state: &State, seen: &Observations, wanted: &Wanted, now: Time
     due.collect()
 }
 
-impl View<'_> {
+impl RolloutView<'_> {
     fn step(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;
         if rollout.paused.is_some() {
@@ -48,8 +48,8 @@ impl View<'_> {
         if self.record.is_held_back() || rollout.is_under_way() && rollout.phase == RolloutPhase::Waiting {
             return match self.unmet() {
                 None => Some(RolloutStep::Begin),
-                Some(Unmet::Failed(reason)) => rollout.is_under_way().then_some(RolloutStep::Fail { reason }),
-                Some(Unmet::Waits(_)) => None,
+                Some(UnmetDependency::Failed(reason)) => rollout.is_under_way().then_some(RolloutStep::Fail { reason }),
+                Some(UnmetDependency::Waits(_)) => None,
             };
         }
         if self.is_through() {

@@ -1,27 +1,27 @@
 use icefield_placement::ReplicaId;
 use icefield_spec::{Dependency, ServiceName};
 
-use super::view::View;
-use crate::reconcile::dependencies::{Unmet, unmet};
-use crate::reconcile::standing::Known;
+use super::view::RolloutView;
+use crate::reconcile::dependencies::{UnmetDependency, unmet};
+use crate::reconcile::replica_view::ReplicaView;
 
-impl View<'_> {
+impl RolloutView<'_> {
     /// Returns a dependency of the service that is not ready: it is not done, or not healthy.
-    pub(super) fn unmet(&self) -> Option<Unmet> {
+    pub(super) fn unmet(&self) -> Option<UnmetDependency> {
         let after = &self.service.after;
         unmet(self.state, after).or_else(|| after.iter().find_map(|dependency| self.unhealthy(dependency)))
     }
 
-    fn unhealthy(&self, dependency: &Dependency) -> Option<Unmet> {
+    fn unhealthy(&self, dependency: &Dependency) -> Option<UnmetDependency> {
         let Dependency::Service(name) = dependency else { return None };
         let service = self.state.spec.as_ref()?.services.get(name)?;
         let own = self.wanted.own(name, service, self.state.services.get(name)?);
         let serves = |index: &u32| {
             let replica = ReplicaId::new(ServiceName::clone(name), *index);
-            Known::new(self.state, self.seen, replica, service.update.healthy_for, self.now).serves()
+            ReplicaView::new(self.state, self.seen, replica, service.update.healthy_for, self.now).serves()
         };
         let serving = own.iter().filter(|index| serves(index)).count();
-        let waits = || Unmet::Waits(format!("the service {name}, of which {serving} of {} serve", own.len()));
+        let waits = || UnmetDependency::Waits(format!("the service {name}, of which {serving} of {} serve", own.len()));
         (serving < own.len()).then(waits)
     }
 }

@@ -2,13 +2,13 @@ use icefield_api::RolloutPhase;
 use icefield_spec::{Strategy, Wait};
 
 use super::spread::evenly;
-use super::view::View;
-use crate::reconcile::standing::{Known, Standing};
+use super::view::RolloutView;
+use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::RolloutStep;
 
 /// The rolling and canary strategies: replicas get the new revision a few at a time. A canary starts with a trial of a
 /// few.
-impl View<'_> {
+impl RolloutView<'_> {
     pub(super) fn rolling(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;
         // An earlier blue/green rollout has left these behind. Discovery does not list them, so they can go.
@@ -30,18 +30,21 @@ impl View<'_> {
 
     /// Returns the next step of the trial, in which `share` replicas get the target revision.
     fn canary(&self, share: u32) -> Option<RolloutStep> {
-        let own = self.own.iter().filter(|known| self.is_advanced(known) || self.is_new(known));
-        let tried: Vec<&Known<'_>> = own.chain(self.surge.iter().filter(|known| !self.is_left_over(known))).collect();
+        let own = self.own.iter().filter(|replica| self.is_advanced(replica) || self.is_new(replica));
+        let tried: Vec<&ReplicaView<'_>> =
+            own.chain(self.surge.iter().filter(|replica| !self.is_left_over(replica))).collect();
         let left = share.saturating_sub(u32::try_from(tried.len()).unwrap_or(u32::MAX));
         if left > 0 {
             return self.forward(left);
         }
-        let stood = tried.iter().all(|known| self.is_proven(known));
+        let has_lasted = tried.iter().all(|replica| self.is_proven(replica));
         match (self.record.rollout.phase, self.wait()) {
-            (RolloutPhase::Held, Wait::Hold(time)) => (stood && self.has_passed(time)).then_some(RolloutStep::Proceed),
+            (RolloutPhase::Held, Wait::Hold(time)) => {
+                (has_lasted && self.has_passed(time)).then_some(RolloutStep::Proceed)
+            }
             (RolloutPhase::Held, Wait::Confirm) => None,
-            (_, Wait::Hold(time)) if stood && time.get() == 0 => Some(RolloutStep::Proceed),
-            _ if stood => Some(RolloutStep::Hold),
+            (_, Wait::Hold(time)) if has_lasted && time.get() == 0 => Some(RolloutStep::Proceed),
+            _ if has_lasted => Some(RolloutStep::Hold),
             // Additional replicas of an earlier revision may take the room that the trial needs.
             _ => self.forward(0),
         }
@@ -53,12 +56,13 @@ impl View<'_> {
         if !useless.is_empty() {
             return Some(RolloutStep::Drop { indexes: useless });
         }
-        let (mut free, mut costly) = (Vec::new(), Vec::new());
-        for known in self.own.iter().filter(|known| !self.is_new(known) && !self.is_advanced(known)) {
-            match known.standing {
-                _ if known.serves() => costly.push(known),
-                Standing::Unknown => {}
-                _ => free.push(known),
+        let mut free = Vec::new();
+        let mut costly = Vec::new();
+        for replica in self.own.iter().filter(|replica| !self.is_new(replica) && !self.is_advanced(replica)) {
+            match replica.health {
+                _ if replica.serves() => costly.push(replica),
+                ReplicaHealth::Unknown => {}
+                _ => free.push(replica),
             }
         }
         let most = usize::try_from(most).unwrap_or(usize::MAX);
@@ -76,24 +80,24 @@ impl View<'_> {
     }
 
     /// Returns true if an additional replica has another revision than the target.
-    pub(super) fn is_left_over(&self, known: &Known<'_>) -> bool {
-        known.assignment.is_some() && !self.is_new(known)
+    pub(super) fn is_left_over(&self, replica: &ReplicaView<'_>) -> bool {
+        replica.assignment.is_some() && !self.is_new(replica)
     }
 
     /// Returns the additional replicas that are useless: they have another revision than the target, and are not needed
     /// to serve.
     pub(super) fn useless(&self) -> Vec<u32> {
         let mut spare = self.spare();
-        let left = self.surge.iter().filter(|known| self.is_left_over(known));
-        let useless = left.filter(|known| match known.standing {
-            Standing::Unknown => false,
-            _ if !known.serves() => true,
+        let left = self.surge.iter().filter(|replica| self.is_left_over(replica));
+        let useless = left.filter(|replica| match replica.health {
+            ReplicaHealth::Unknown => false,
+            _ if !replica.serves() => true,
             _ if spare > 0 => {
                 spare -= 1;
                 true
             }
             _ => false,
         });
-        useless.map(|known| known.replica.index).collect()
+        useless.map(|replica| replica.id.index).collect()
     }
 }

@@ -2,29 +2,29 @@ use std::collections::BTreeMap;
 
 use icefield_spec::Name;
 
-use super::view::View;
-use crate::reconcile::standing::Known;
+use super::view::RolloutView;
+use crate::reconcile::replica_view::ReplicaView;
 
 /// The values of a service's spread labels on one node.
 type Domains = Vec<Option<String>>;
 
 /// Chooses up to `count` of `candidates`, so that the replicas of the target revision are spread over the service's
 /// spread labels as evenly as possible. Returns their indexes in the order of the choice.
-pub(super) fn evenly(view: &View<'_>, candidates: &[&Known<'_>], count: usize) -> Vec<u32> {
+pub(super) fn evenly(view: &RolloutView<'_>, candidates: &[&ReplicaView<'_>], count: usize) -> Vec<u32> {
     let labels: Vec<&str> = view.service.rules.spread.iter().map(|spread| spread.label.as_str()).collect();
     // Replicas stay on their nodes, so there is no choice if all are taken, or if each node is a domain.
     let labels: Vec<&str> = labels.into_iter().filter(|label| *label != "node").collect();
     if count >= candidates.len() || labels.is_empty() || count == 0 {
-        return candidates.iter().take(count).map(|known| known.replica.index).collect();
+        return candidates.iter().take(count).map(|replica| replica.id.index).collect();
     }
-    let mut nodes = Nodes { view, labels: &labels, known: BTreeMap::new() };
+    let mut nodes = Nodes { view, labels: &labels, replica: BTreeMap::new() };
     let mut counts: Vec<BTreeMap<String, usize>> = vec![BTreeMap::new(); labels.len()];
-    for known in view.own.iter().filter(|known| view.is_new(known) || view.is_advanced(known)) {
-        add(&mut counts, &nodes.domains(known));
+    for replica in view.own.iter().filter(|replica| view.is_new(replica) || view.is_advanced(replica)) {
+        add(&mut counts, &nodes.domains(replica));
     }
     let mut groups: BTreeMap<Domains, Vec<u32>> = BTreeMap::new();
-    for known in candidates.iter().rev() {
-        groups.entry(nodes.domains(known)).or_default().push(known.replica.index);
+    for replica in candidates.iter().rev() {
+        groups.entry(nodes.domains(replica)).or_default().push(replica.id.index);
     }
     let mut chosen = Vec::new();
     while chosen.len() < count {
@@ -56,22 +56,22 @@ fn add(counts: &mut [BTreeMap<String, usize>], domains: &Domains) {
 
 /// The domains of nodes, which are looked up once.
 struct Nodes<'v> {
-    view: &'v View<'v>,
+    view: &'v RolloutView<'v>,
     labels: &'v [&'v str],
-    known: BTreeMap<Name, Domains>,
+    replica: BTreeMap<Name, Domains>,
 }
 
 impl Nodes<'_> {
-    fn domains(&mut self, known: &Known<'_>) -> Domains {
-        let Some(assignment) = known.assignment else { return vec![None; self.labels.len()] };
-        if let Some(domains) = self.known.get(&assignment.node) {
+    fn domains(&mut self, replica: &ReplicaView<'_>) -> Domains {
+        let Some(assignment) = replica.assignment else { return vec![None; self.labels.len()] };
+        if let Some(domains) = self.replica.get(&assignment.node) {
             return domains.clone();
         }
         let labels =
             self.view.state.spec.as_deref().and_then(|spec| Some(spec.fleet_node(assignment.node.as_str())?.labels()));
         let labels = labels.unwrap_or_default();
         let domains: Domains = self.labels.iter().map(|label| labels.get(*label).cloned()).collect();
-        self.known.insert(assignment.node.clone(), domains.clone());
+        self.replica.insert(assignment.node.clone(), domains.clone());
         domains
     }
 }

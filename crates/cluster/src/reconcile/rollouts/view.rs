@@ -4,8 +4,8 @@ use icefield_spec::{Millis, Service, ServiceName, Strategy, Timestamp, Wait};
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::standing::{Known, Standing};
-use crate::reconcile::wanted::Wanted;
+use crate::reconcile::desired_replicas::DesiredReplicas;
+use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::ServiceRecord;
 
 /// A rollout that is not over, with everything that its next step depends on.
@@ -16,28 +16,28 @@ use crate::state::ServiceRecord;
 /// The rules: a replica that serves is taken down only if no more than `max_unavailable` are then down. One that does
 /// not serve can be replaced at once. A new replica counts as serving after it was healthy for long enough. Replicas on
 /// a silent node count neither as serving nor as failed, because the node is to blame.
-pub(super) struct View<'a> {
+pub(super) struct RolloutView<'a> {
     pub(super) state: &'a State,
     pub(super) seen: &'a Observations,
-    pub(super) wanted: &'a Wanted,
+    pub(super) wanted: &'a DesiredReplicas,
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a Service,
     pub(super) record: &'a ServiceRecord,
     /// The service's own replicas.
-    pub(super) own: Vec<Known<'a>>,
+    pub(super) own: Vec<ReplicaView<'a>>,
     /// The additional replicas that serve like them.
-    pub(super) surge: Vec<Known<'a>>,
+    pub(super) surge: Vec<ReplicaView<'a>>,
     /// The new replicas of a blue/green rollout, which are to replace them.
-    pub(super) green: Vec<Known<'a>>,
+    pub(super) green: Vec<ReplicaView<'a>>,
     pub(super) now: Timestamp,
 }
 
-impl<'a> View<'a> {
+impl<'a> RolloutView<'a> {
     /// Collects the facts of a rollout. Returns `None` if it is over.
     pub(super) fn new(
         state: &'a State,
         seen: &'a Observations,
-        wanted: &'a Wanted,
+        wanted: &'a DesiredReplicas,
         name: &'a ServiceName,
         service: &'a Service,
         record: &'a ServiceRecord,
@@ -47,10 +47,10 @@ impl<'a> View<'a> {
             return None;
         }
         let healthy_for = service.update.healthy_for;
-        let known = |index: u32| Known::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
-        let own = wanted.own(name, service, record).into_iter().map(known).collect();
-        let surge = record.rollout.surge.iter().copied().map(known).collect();
-        let green = record.rollout.green.iter().copied().map(known).collect();
+        let replica = |index: u32| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
+        let own = wanted.own(name, service, record).into_iter().map(replica).collect();
+        let surge = record.rollout.surge.iter().copied().map(replica).collect();
+        let green = record.rollout.green.iter().copied().map(replica).collect();
         Some(Self { state, seen, wanted, name, service, record, own, surge, green, now })
     }
 
@@ -60,34 +60,35 @@ impl<'a> View<'a> {
     }
 
     /// Returns true if a replica has the target revision and, during a restart, a new process.
-    pub(super) fn is_new(&self, known: &Known<'_>) -> bool {
+    pub(super) fn is_new(&self, replica: &ReplicaView<'_>) -> bool {
         let rollout = &self.record.rollout;
-        let (index, restarts) = (known.replica.index, rollout.restart.is_some());
-        let is_of_target = known.assignment.is_some_and(|assignment| assignment.revision == self.record.target);
+        let index = replica.id.index;
+        let restarts = rollout.restart.is_some();
+        let is_of_target = replica.assignment.is_some_and(|assignment| assignment.revision == self.record.target);
         is_of_target && (!restarts || rollout.is_beside(index) || rollout.advanced.contains(&index))
     }
 
     /// Returns true if a replica is new and was healthy for long enough.
-    pub(super) fn is_proven(&self, known: &Known<'_>) -> bool {
-        self.is_new(known) && known.standing == Standing::Proven
+    pub(super) fn is_proven(&self, replica: &ReplicaView<'_>) -> bool {
+        self.is_new(replica) && replica.health == ReplicaHealth::Proven
     }
 
-    /// Returns true if the rollout lets `known`, one of the service's own replicas, have the target revision.
-    pub(super) fn is_advanced(&self, known: &Known<'_>) -> bool {
+    /// Returns true if the rollout lets `replica`, one of the service's own replicas, have the target revision.
+    pub(super) fn is_advanced(&self, replica: &ReplicaView<'_>) -> bool {
         let all_at_once = self.record.rollout.from.is_none() && self.record.rollout.restart.is_none();
-        all_at_once || self.record.rollout.advanced.contains(&known.replica.index)
+        all_at_once || self.record.rollout.advanced.contains(&replica.id.index)
     }
 
     /// Returns true if a replica counts as serving. A new one must have been healthy for long enough.
-    pub(super) fn serves(&self, known: &Known<'_>) -> bool {
-        if self.is_new(known) { known.standing == Standing::Proven } else { known.serves() }
+    pub(super) fn serves(&self, replica: &ReplicaView<'_>) -> bool {
+        if self.is_new(replica) { replica.health == ReplicaHealth::Proven } else { replica.serves() }
     }
 
     /// Returns the number of serving replicas above the minimum; negative if there are too few.
     pub(super) fn spare(&self) -> i64 {
         // A replica that is to get the target revision and still has the old one is about to be taken down.
-        let own = self.own.iter().filter(|known| self.is_new(known) || !self.is_advanced(known));
-        let serving = own.chain(&self.surge).filter(|known| self.serves(known)).count();
+        let own = self.own.iter().filter(|replica| self.is_new(replica) || !self.is_advanced(replica));
+        let serving = own.chain(&self.surge).filter(|replica| self.serves(replica)).count();
         let least = self.own.len().saturating_sub(self.service.update.unavailable() as usize);
         i64::try_from(serving).unwrap_or(i64::MAX) - i64::try_from(least).unwrap_or(i64::MAX)
     }
@@ -114,7 +115,7 @@ impl<'a> View<'a> {
 
     /// Returns true if every replica is new and healthy, and no wait is left.
     pub(super) fn is_through(&self) -> bool {
-        if !self.own.iter().all(|known| self.is_proven(known)) {
+        if !self.own.iter().all(|replica| self.is_proven(replica)) {
             return false;
         }
         match self.record.rollout.phase {

@@ -1,25 +1,25 @@
 use icefield_api::{ReplicaState, RolloutPhase};
 use icefield_spec::{Service, ServiceName, Wait};
 
-use super::view::View;
+use super::view::RolloutView;
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::standing::{Known, Standing};
-use crate::reconcile::wanted::Wanted;
+use crate::reconcile::desired_replicas::DesiredReplicas;
+use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
 /// Says what the rollout of a service that is under way waits for.
 pub(crate) fn waits_for(
     state: &State,
     seen: &Observations,
-    wanted: &Wanted,
+    wanted: &DesiredReplicas,
     name: &ServiceName,
     service: &Service,
 ) -> Option<String> {
-    let view = View::new(state, seen, wanted, name, service, state.services.get(name)?, seen.listened())?;
+    let view = RolloutView::new(state, seen, wanted, name, service, state.services.get(name)?, seen.listened())?;
     view.waits_for()
 }
 
-impl View<'_> {
+impl RolloutView<'_> {
     fn waits_for(&self) -> Option<String> {
         let rollout = &self.record.rollout;
         if rollout.paused.is_some() {
@@ -45,13 +45,14 @@ impl View<'_> {
         }
         let all = || self.green.iter().chain(&self.own).chain(&self.surge);
         // A replica that certainly does not serve is a better answer than one without a recent report.
-        let is_down = |known: &&Known<'_>| matches!(known.standing, Standing::Down | Standing::Nowhere);
-        if let Some(waiting) = all().find(is_down).or_else(|| all().find(|known| !known.serves())) {
+        let is_down =
+            |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Nowhere);
+        if let Some(waiting) = all().find(is_down).or_else(|| all().find(|replica| !replica.serves())) {
             let last = waiting.report.map_or(ReplicaState::Pending, |report| report.state);
-            return Some(format!("waits for {} ({last})", waiting.replica));
+            return Some(format!("waits for {} ({last})", waiting.id));
         }
-        let healthy = all().find(|known| known.standing == Standing::Healthy)?;
+        let healthy = all().find(|replica| replica.health == ReplicaHealth::Healthy)?;
         let time = self.service.update.healthy_for;
-        Some(format!("waits for {} to have been healthy for {time}", healthy.replica))
+        Some(format!("waits for {} to have been healthy for {time}", healthy.id))
     }
 }

@@ -94,7 +94,8 @@ fn secret(event: &SecretEvent) -> Option<String> {
                 true => String::new(),
                 false => format!("; {what} {}", list(names)),
             };
-            let (now, later) = (of("taken up by", now), of("not before the next apply by", later));
+            let now = of("taken up by", now);
+            let later = of("not before the next apply by", later);
             Some(format!("set: version {version}{now}{later}"))
         }
         SecretEvent::KeyReplaced => Some("a new one is used: a server that has the one before is gone".into()),

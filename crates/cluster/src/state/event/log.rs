@@ -87,8 +87,8 @@ impl State {
     /// Keeps the events of a run of `job` apart if the schedule started it and it succeeded. Otherwise a job that runs
     /// every minute would soon push out all others.
     pub(in crate::state) fn sort_out_routine(&mut self, job: &ServiceName, run: &JobRun) {
-        let went_well = run.outcome == Some(RunOutcome::Succeeded) && run.failures == 0;
-        if self.commands < SORTED || run.cause != RunCause::Schedule || !went_well {
+        let succeeded = run.outcome == Some(RunOutcome::Succeeded) && run.failures == 0;
+        if self.commands < SORTED || run.cause != RunCause::Schedule || !succeeded {
             return;
         }
         let own = format!("job {job}");
@@ -160,9 +160,9 @@ mod tests {
         assert_eq!(last(&sample), r#"{"number":4,"at":5,"node":{"node":"n1","event":"uncordoned"}}"#);
         let text = serde_json::to_string(&sample.state).unwrap();
         assert_eq!(serde_json::from_str::<State>(&text).unwrap(), sample.state);
-        let told = Event::from(sample.state.events.back().unwrap());
-        assert_eq!((told.subject.as_str(), told.kind), ("node n1", EventKind::Node));
-        assert_eq!(told.message, "uncordoned: it takes replicas again");
+        let reported = Event::from(sample.state.events.back().unwrap());
+        assert_eq!((reported.subject.as_str(), reported.kind), ("node n1", EventKind::Node));
+        assert_eq!(reported.message, "uncordoned: it takes replicas again");
     }
 
     /// Returns a state with the jobs "tick" and "fail".

@@ -47,7 +47,8 @@ impl SpecEvent {
     pub(super) fn message(&self) -> String {
         match self {
             Self::Applied { revision, services, nodes } => {
-                let (services, nodes) = (count(*services, "service"), count(*nodes, "node"));
+                let services = count(*services, "service");
+                let nodes = count(*nodes, "node");
                 format!("spec {} applied: {services}, {nodes}", revision.short())
             }
             Self::Scaled { from, to, declared, .. } => {

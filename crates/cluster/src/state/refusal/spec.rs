@@ -2,7 +2,7 @@ use icefield_api::ErrorCode;
 use icefield_spec::{Name, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use crate::state::Missing;
+use crate::state::MissingSecret;
 
 /// The reason for which a spec, or a service's number of replicas, is not put in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum SpecRefusal {
     },
     /// The spec names secrets that do not exist.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    MissingSecrets(Vec<Missing>),
+    MissingSecrets(Vec<MissingSecret>),
     /// A daemon has no number of replicas that could be set.
     #[error("{service} is a daemon: it runs once on every node that it fits on")]
     ScaledDaemon {

@@ -12,7 +12,7 @@ use icefield_vault::{KeyId, PublicKey, Sealed, SealedClusterKey};
 use serde::{Deserialize, Serialize};
 
 pub use self::id::SecretId;
-pub use self::resolve::Missing;
+pub use self::resolve::MissingSecret;
 pub use self::step::SecretStep;
 
 /// All secrets, and the servers that can open them.

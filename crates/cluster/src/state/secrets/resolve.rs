@@ -10,14 +10,14 @@ use crate::state::State;
 
 /// A secret that services, jobs or log sinks use and that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Missing {
+pub struct MissingSecret {
     /// The services, jobs and log sinks that use it: `service web`.
     pub users: Vec<String>,
     /// The secret.
     pub id: SecretId,
 }
 
-impl fmt::Display for Missing {
+impl fmt::Display for MissingSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         /// The number of users that are named.
         const NAMED: usize = 5;
@@ -42,7 +42,7 @@ impl Secrets {
     /// Writes the newest version of each secret into the units of `spec` that use it. Returns the missing secrets.
     ///
     /// A version is part of the unit. So a new one makes a new revision, which is rolled out like any other.
-    pub fn resolve(&self, spec: &mut Spec) -> Vec<Missing> {
+    pub fn resolve(&self, spec: &mut Spec) -> Vec<MissingSecret> {
         let mut missing = Vec::new();
         for (name, service) in &mut spec.services {
             missing.extend(self.fill(format!("service {name}"), service.namespace.as_ref(), &mut service.unit));
@@ -63,7 +63,7 @@ impl Secrets {
         namespace: Option<&Name>,
         unit: &mut Unit,
         before: Option<&Unit>,
-    ) -> Vec<Missing> {
+    ) -> Vec<MissingSecret> {
         match before.filter(|before| before.secret_names() == unit.secret_names()) {
             Some(before) => {
                 unit.secrets.clone_from(&before.secrets);
@@ -74,14 +74,14 @@ impl Secrets {
     }
 
     /// Writes the newest version of each secret into one unit.
-    fn fill(&self, user: String, namespace: Option<&Name>, unit: &mut Unit) -> Vec<Missing> {
+    fn fill(&self, user: String, namespace: Option<&Name>, unit: &mut Unit) -> Vec<MissingSecret> {
         let (versions, missing) = self.newest_of(unit.secret_names(), &user, namespace);
         unit.secrets = versions;
         missing
     }
 
     /// Writes the newest version of each secret into a log sink.
-    fn fill_sink(&self, name: &ServiceName, sink: &mut LogSink) -> Vec<Missing> {
+    fn fill_sink(&self, name: &ServiceName, sink: &mut LogSink) -> Vec<MissingSecret> {
         let user = format!("log sink {name}");
         let (versions, missing) = self.newest_of(sink.secret_names(), &user, sink.namespace.as_ref());
         sink.secrets = versions;
@@ -94,13 +94,16 @@ impl Secrets {
         names: BTreeSet<Name>,
         user: &str,
         namespace: Option<&Name>,
-    ) -> (BTreeMap<Name, SecretVersion>, Vec<Missing>) {
-        let (mut versions, mut missing) = (BTreeMap::new(), Vec::new());
+    ) -> (BTreeMap<Name, SecretVersion>, Vec<MissingSecret>) {
+        let mut versions = BTreeMap::new();
+        let mut missing = Vec::new();
         for name in names {
             let id = SecretId { namespace: namespace.cloned(), name };
             match self.newest(&id) {
-                Some((number, _)) => drop(versions.insert(id.name, number)),
-                None => missing.push(Missing { users: vec![user.to_owned()], id }),
+                Some((number, _)) => {
+                    versions.insert(id.name, number);
+                }
+                None => missing.push(MissingSecret { users: vec![user.to_owned()], id }),
             }
         }
         (versions, missing)
@@ -108,12 +111,12 @@ impl Secrets {
 }
 
 /// Merges the entries of each secret.
-fn by_secret(missing: Vec<Missing>) -> Vec<Missing> {
+fn by_secret(missing: Vec<MissingSecret>) -> Vec<MissingSecret> {
     let mut all: BTreeMap<SecretId, Vec<String>> = BTreeMap::new();
-    for Missing { users, id } in missing {
+    for MissingSecret { users, id } in missing {
         all.entry(id).or_default().extend(users);
     }
-    all.into_iter().map(|(id, users)| Missing { users, id }).collect()
+    all.into_iter().map(|(id, users)| MissingSecret { users, id }).collect()
 }
 
 impl State {
@@ -126,13 +129,13 @@ impl State {
     ///
     /// # Errors
     /// The missing secrets.
-    pub fn complete(&self, mut spec: Spec, namespaces: &BTreeSet<Name>) -> Result<ResolvedSpec, Vec<Missing>> {
+    pub fn complete(&self, mut spec: Spec, namespaces: &BTreeSet<Name>) -> Result<ResolvedSpec, Vec<MissingSecret>> {
         self.scales.fill_in(&mut spec);
         let missing = self.fill_in_secrets(&mut spec, namespaces);
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }
     }
 
-    fn fill_in_secrets(&self, spec: &mut Spec, namespaces: &BTreeSet<Name>) -> Vec<Missing> {
+    fn fill_in_secrets(&self, spec: &mut Spec, namespaces: &BTreeSet<Name>) -> Vec<MissingSecret> {
         let Some(in_force) = self.spec.as_deref().filter(|_| !namespaces.is_empty() && self.is_upgraded()) else {
             return self.secrets.resolve(spec);
         };

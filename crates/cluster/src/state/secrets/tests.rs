@@ -162,8 +162,8 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
     assert_eq!(["migrate", "report"].map(|job| jobs[job].unit.secrets["db"].get()), [1, 2]);
     let (takers, keepers) = sample.state.takers_of(&id("db"));
     assert_eq!((takers, keepers), (vec![name("web"), name("report")], vec![name("migrate")]));
-    let told = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
-    assert_eq!(told.message(), "set: version 2; taken up by web, report; not before the next apply by migrate");
+    let reported = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
+    assert_eq!(reported.message(), "set: version 2; taken up by web, report; not before the next apply by migrate");
 }
 
 #[test]

@@ -93,7 +93,8 @@ impl Trust {
 
     /// Enrols the machine that `chain` was issued to. If another machine had the name, its certificates are revoked.
     pub(super) fn take_in(&mut self, chain: &Chain, at: Timestamp) {
-        let (identity, starts) = (chain.identity().clone(), chain.starts());
+        let identity = chain.identity().clone();
+        let starts = chain.starts();
         let keys = if self.is_sealed() { vec![chain.key()] } else { Vec::new() };
         let enrolment =
             Enrolment { since: at, starts, newest: starts, authority: chain.authority(), bundle: None, keys };

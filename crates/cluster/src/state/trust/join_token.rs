@@ -21,12 +21,12 @@ pub struct JoinRecord {
     pub by: String,
     /// The use of the token; `None` if it was not used yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub used: Option<Used>,
+    pub used: Option<JoinTokenUse>,
 }
 
 /// The use of a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Used {
+pub struct JoinTokenUse {
     /// The hash of the certificate request.
     pub request: Revision,
     /// The issued certificate, for a machine that repeats its request because the answer was lost.
@@ -109,7 +109,7 @@ impl Trust {
         }
         self.take_in(&chain, at);
         if let Some(record) = self.join_tokens.get_mut(&token) {
-            record.used = Some(Used { request, chain });
+            record.used = Some(JoinTokenUse { request, chain });
         }
         Ok(true)
     }

@@ -21,7 +21,7 @@ use icefield_vault::AuthorityRecord;
 use serde::{Deserialize, Serialize};
 
 pub use self::enrolment::{Enrolment, Renewal, VALIDITY};
-pub use self::join_token::{JoinRecord, Used};
+pub use self::join_token::{JoinRecord, JoinTokenUse};
 pub use self::step::TrustStep;
 pub use self::user_token::{Secret, UserRecord};
 

@@ -131,9 +131,9 @@ impl State {
             return Err(SecretRefusal::KeyReplaced.into());
         }
         match Arc::make_mut(&mut self.trust).carry_out(at, step)? {
-            Outcome::Unchanged => return Ok(Effect::Nothing),
-            Outcome::Changed => {}
-            Outcome::Event(event) => self.log(at, EventDetails::Trust(event)),
+            StepOutcome::Unchanged => return Ok(Effect::Nothing),
+            StepOutcome::Changed => {}
+            StepOutcome::Event(event) => self.log(at, EventDetails::Trust(event)),
         }
         Ok(Effect::Noted)
     }
@@ -156,7 +156,7 @@ impl TrustStep {
 }
 
 /// The outcome of a step.
-enum Outcome {
+enum StepOutcome {
     /// The state is as wanted already.
     Unchanged,
     /// The state has changed, without an event.
@@ -166,18 +166,19 @@ enum Outcome {
 }
 
 impl Trust {
-    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<Outcome, Refusal> {
+    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Refusal> {
         if self.is_empty() && !matches!(step, TrustStep::Found { .. }) {
             return Err(TrustRefusal::NoCertificates.into());
         }
-        let changed = |changed| if changed { Outcome::Changed } else { Outcome::Unchanged };
+        let changed = |changed| if changed { StepOutcome::Changed } else { StepOutcome::Unchanged };
         let event = match step {
             TrustStep::Found { authority, server, admin, token } => {
                 self.found(at, *authority, &server, admin, token)?;
                 TrustEvent::Founded
             }
             TrustStep::CreateJoinToken { id, record } => {
-                let (by, role) = (record.by.clone(), record.role);
+                let by = record.by.clone();
+                let role = record.role;
                 self.create_join_token(at, id, record)?;
                 TrustEvent::JoinTokenCreated { id, by, role }
             }
@@ -188,7 +189,7 @@ impl Trust {
             TrustStep::Enrol { token, request, chain } => {
                 let machine = chain.identity().clone();
                 if !self.enrol(at, token, request, chain)? {
-                    return Ok(Outcome::Unchanged);
+                    return Ok(StepOutcome::Unchanged);
                 }
                 TrustEvent::Enrolled { machine, token }
             }
@@ -214,12 +215,13 @@ impl Trust {
             }
             TrustStep::Forget { identity } => {
                 if !self.expel(&identity, at) {
-                    return Ok(Outcome::Unchanged);
+                    return Ok(StepOutcome::Unchanged);
                 }
                 TrustEvent::Revoked { machine: identity }
             }
             TrustStep::CreateUser { name, record } => {
-                let (by, role) = (record.by.clone(), record.role);
+                let by = record.by.clone();
+                let role = record.role;
                 self.create_user(at, name.clone(), record)?;
                 TrustEvent::UserCreated { user: name, by, role }
             }
@@ -240,7 +242,7 @@ impl Trust {
                 TrustEvent::RotationAdvanced { phase, without: without.into() }
             }
         };
-        Ok(Outcome::Event(event))
+        Ok(StepOutcome::Event(event))
     }
 
     fn found(

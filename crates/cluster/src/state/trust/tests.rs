@@ -240,8 +240,8 @@ fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
     cluster.done(step);
     let renew = cluster.renewal(&forged, Some(&next));
     cluster.refused(renew, "another machine has become node/n1");
-    let told = cluster.renewal(&own, None);
-    cluster.done(told);
+    let reported = cluster.renewal(&own, None);
+    cluster.done(reported);
 }
 
 #[test]

@@ -66,7 +66,8 @@ pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
         output::line(path)?;
     }
     let what = if arguments.dry_run { "would be removed" } else { "removed" };
-    let (removed, size) = (count(collected.removed.len() as u64, "path"), size(collected.freed_bytes));
+    let removed = count(collected.removed.len() as u64, "path");
+    let size = size(collected.freed_bytes);
     output::line(&format!("{removed} {what} ({size}), {} kept", collected.kept))?;
     Ok(0)
 }

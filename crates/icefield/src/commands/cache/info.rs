@@ -31,7 +31,7 @@ pub(crate) struct InfoArgs {
 
 /// The description of a store path as JSON.
 #[derive(Debug, Serialize)]
-struct Report {
+struct PathJson {
     schema: u32,
     path: String,
     url: String,
@@ -77,8 +77,8 @@ pub(super) fn run(arguments: &InfoArgs) -> Result<u8, CommandError> {
     Ok(u8::from(trusted == Some(false)))
 }
 
-fn report(info: &NarInfo, trusted: Option<bool>) -> Report {
-    Report {
+fn report(info: &NarInfo, trusted: Option<bool>) -> PathJson {
+    PathJson {
         schema: 1,
         path: info.store_dir.join(&info.path),
         url: info.url.clone(),

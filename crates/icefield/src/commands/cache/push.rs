@@ -40,7 +40,7 @@ pub(crate) struct PushArgs {
 
 /// The result as JSON.
 #[derive(Debug, Default, Serialize)]
-struct Report {
+struct PushJson {
     schema: u32,
     sent: Vec<String>,
     sent_bytes: u64,
@@ -60,7 +60,7 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
     };
     let keys = arguments.key.iter().map(|path| secret_key(path)).collect::<Result<_, _>>()?;
     let push = Push { store, to, keys, level: Some(arguments.level).filter(|level| *level > 0) };
-    let mut report = Report { schema: 1, ..Report::default() };
+    let mut report = PushJson { schema: 1, ..PushJson::default() };
     let pushed = connect::runtime()?.block_on(push.run(&paths, &mut |pushed| match pushed {
         Pushed::AlreadyPresent(_) => report.there += 1,
         Pushed::Sent(path, bytes) => {
@@ -75,7 +75,8 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
     if arguments.json.json {
         output::json(&report)?;
     } else {
-        let (sent, size) = (count(report.sent.len() as u64, "path"), size(report.sent_bytes));
+        let sent = count(report.sent.len() as u64, "path");
+        let size = size(report.sent_bytes);
         output::line(&format!("{sent} sent ({size}), {} there already", report.there))?;
     }
     Ok(0)

@@ -40,7 +40,8 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
             output::line(&format!("{}: {}{moved}", one.file, one.problem))?;
         }
         let paths = count(verification.paths as u64, "path");
-        let (size, mistakes) = (size(verification.bytes), count(bad as u64, "mistake"));
+        let size = size(verification.bytes);
+        let mistakes = count(bad as u64, "mistake");
         output::line(&format!("{paths} ({size}) looked at, {mistakes}"))?;
     }
     Ok(u8::from(bad > 0))

@@ -60,7 +60,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PortForwardArgs) -> Result<
         let forwarder = Arc::new(forwarder);
         loop {
             match listener.accept().await {
-                Ok((connection, _)) => drop(tokio::spawn(Arc::clone(&forwarder).forward(connection))),
+                Ok((connection, _)) => {
+                    tokio::spawn(Arc::clone(&forwarder).forward(connection));
+                }
                 Err(error) => {
                     output::print_to_stderr(&format!("a connection was not accepted: {error}\n"));
                     tokio::time::sleep(PAUSE).await;

@@ -66,7 +66,8 @@ pub(super) async fn copy<W: io::Write + 'static>(
 /// Returns the beginning of a short stream as text.
 pub(super) async fn text(from: impl Stream<Item = Result<Bytes, SessionError>>) -> Result<String, CommandError> {
     const KEPT: usize = 4 << 10;
-    let (mut from, mut kept) = (pin!(from), Vec::new());
+    let mut from = pin!(from);
+    let mut kept = Vec::new();
     while let Some(chunk) = from.next().await {
         let chunk = chunk.map_err(lost)?;
         kept.extend_from_slice(&chunk[..chunk.len().min(KEPT - kept.len())]);

@@ -25,7 +25,7 @@ pub(crate) struct ExportArgs {
 
 /// The arguments of `icefield volume import`.
 #[derive(Debug, Args)]
-pub(crate) struct ImportArgs {
+pub(crate) struct VolumeImportArgs {
     /// The replica, like db/0
     replica: String,
     /// The file to read; - for standard input
@@ -70,8 +70,8 @@ pub(crate) async fn export(client: &Client, arguments: &ExportArgs) -> Result<u8
 }
 
 /// Restores the volumes of a replica.
-pub(crate) async fn import(client: &Client, arguments: &ImportArgs) -> Result<u8, CommandError> {
-    let ImportArgs { file: path, replace, .. } = arguments;
+pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Result<u8, CommandError> {
+    let VolumeImportArgs { file: path, replace, .. } = arguments;
     let from = match path == Path::new("-") {
         true => None,
         // A typing error should not show up in the audit log.

@@ -10,7 +10,7 @@ use crate::state::sample::{Sample, name, service, spec, time};
 
 /// A change that placement depends on.
 #[derive(Debug, Clone)]
-enum Happening {
+enum StateChange {
     Apply { nodes: usize, web: (usize, u32), log: bool, db: u32, quota: Option<u32> },
     Register { node: usize, address: bool },
     Lease { node: usize, lost: bool },
@@ -29,25 +29,25 @@ enum Happening {
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const VERSIONS: [&str; 3] = ["a", "b", "c"];
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn happening() -> impl Strategy<Value = StateChange> {
     use NodeAction::{Cordon, Drain, Uncordon};
     let (node, quota) = (0..NODES.len(), prop::option::of(0..4_u32));
     let action = prop::sample::select(vec![Cordon, Drain, Uncordon]);
     prop_oneof![
         3 => (0..=NODES.len(), (0..VERSIONS.len(), 0..6_u32), any::<bool>(), 0..3_u32, quota)
-            .prop_map(|(nodes, web, log, db, quota)| Happening::Apply { nodes, web, log, db, quota }),
-        2 => (node.clone(), any::<bool>()).prop_map(|(node, address)| Happening::Register { node, address }),
-        2 => (node.clone(), any::<bool>()).prop_map(|(node, lost)| Happening::Lease { node, lost }),
-        1 => (node, action).prop_map(|(node, action)| Happening::Node { node, action }),
-        2 => (0..6_u32).prop_map(|index| Happening::Advance { index }),
-        2 => (0..9_u32, any::<bool>()).prop_map(|(index, hidden)| Happening::Add { index, hidden }),
-        1 => (0..9_u32).prop_map(|index| Happening::Drop { index }),
-        1 => Just(Happening::Switch),
-        1 => Just(Happening::Undo),
-        1 => Just(Happening::Finish),
-        1 => Just(Happening::Fail),
-        6 => Just(Happening::Follow),
-        1 => Just(Happening::Note),
+            .prop_map(|(nodes, web, log, db, quota)| StateChange::Apply { nodes, web, log, db, quota }),
+        2 => (node.clone(), any::<bool>()).prop_map(|(node, address)| StateChange::Register { node, address }),
+        2 => (node.clone(), any::<bool>()).prop_map(|(node, lost)| StateChange::Lease { node, lost }),
+        1 => (node, action).prop_map(|(node, action)| StateChange::Node { node, action }),
+        2 => (0..6_u32).prop_map(|index| StateChange::Advance { index }),
+        2 => (0..9_u32, any::<bool>()).prop_map(|(index, hidden)| StateChange::Add { index, hidden }),
+        1 => (0..9_u32).prop_map(|index| StateChange::Drop { index }),
+        1 => Just(StateChange::Switch),
+        1 => Just(StateChange::Undo),
+        1 => Just(StateChange::Finish),
+        1 => Just(StateChange::Fail),
+        6 => Just(StateChange::Follow),
+        1 => Just(StateChange::Note),
     ]
 }
 
@@ -75,36 +75,36 @@ fn declared(nodes: usize, web: (usize, u32), log: bool, db: u32, quota: Option<u
     spec
 }
 
-fn happen(sample: &mut Sample, happening: &Happening) {
+fn happen(sample: &mut Sample, happening: &StateChange) {
     let target = sample.state.services.get("web").map(|record| record.target);
     let rollout = |step| Some(Command::Rollout { at: time(1), service: name("web"), to: target?, seen: None, step });
     let command = match happening {
-        Happening::Apply { nodes, web, log, db, quota } => {
+        StateChange::Apply { nodes, web, log, db, quota } => {
             let spec = Box::new(declared(*nodes, *web, *log, *db, *quota));
             Some(Command::Apply { at: time(1), spec, expect: None })
         }
-        Happening::Register { node, address } => {
+        StateChange::Register { node, address } => {
             sample.register(NODES[*node], if *address { "10.0.0.1" } else { "10.0.0.2" });
             None
         }
-        Happening::Lease { node, lost } => {
+        StateChange::Lease { node, lost } => {
             Some(Command::Lease { at: time(1), node: name(NODES[*node]), lost: *lost, reason: String::new() })
         }
-        Happening::Node { node, action } => {
+        StateChange::Node { node, action } => {
             Some(Command::Node { at: time(1), node: name(NODES[*node]), action: *action })
         }
-        Happening::Advance { index } => rollout(RolloutStep::Advance { indexes: vec![*index] }),
-        Happening::Add { index, hidden } => rollout(RolloutStep::Add { indexes: vec![*index], hidden: *hidden }),
-        Happening::Drop { index } => rollout(RolloutStep::Drop { indexes: vec![*index] }),
-        Happening::Switch => rollout(RolloutStep::Switch),
-        Happening::Undo => Some(Command::Steer { at: time(1), service: name("web"), action: RolloutAction::Undo }),
-        Happening::Finish => rollout(RolloutStep::Finish),
-        Happening::Fail => rollout(RolloutStep::Fail { reason: "it crashed".into() }),
-        Happening::Follow => {
-            let (seen, changes) = (sample.state.version, solve(&sample.state, Joining::Absent).changes);
+        StateChange::Advance { index } => rollout(RolloutStep::Advance { indexes: vec![*index] }),
+        StateChange::Add { index, hidden } => rollout(RolloutStep::Add { indexes: vec![*index], hidden: *hidden }),
+        StateChange::Drop { index } => rollout(RolloutStep::Drop { indexes: vec![*index] }),
+        StateChange::Switch => rollout(RolloutStep::Switch),
+        StateChange::Undo => Some(Command::Steer { at: time(1), service: name("web"), action: RolloutAction::Undo }),
+        StateChange::Finish => rollout(RolloutStep::Finish),
+        StateChange::Fail => rollout(RolloutStep::Fail { reason: "it crashed".into() }),
+        StateChange::Follow => {
+            let (seen, changes) = (sample.state.version, solve(&sample.state, UnjoinedNodes::Absent).changes);
             Some(Command::Place { at: time(1), seen, changes })
         }
-        Happening::Note => Some(Command::Note { at: time(1), notes: Vec::new() }),
+        StateChange::Note => Some(Command::Note { at: time(1), notes: Vec::new() }),
     };
     if let Some(command) = command {
         sample.command(command);
@@ -114,17 +114,17 @@ fn happen(sample: &mut Sample, happening: &Happening) {
 #[test]
 fn what_a_rollout_finds_nowhere_starts_at_the_new_revision() {
     let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
-    let (mut kept, node): (_, Name) = (Kept::default(), name("n1"));
+    let (mut planner, node): (_, Name) = (IncrementalPlanner::default(), name("n1"));
     let mut happen = |sample: &mut Sample, command| {
         sample.done(command);
-        let afresh = solve(&sample.state, Joining::Absent);
-        assert_eq!(kept.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()), afresh);
+        let afresh = solve(&sample.state, UnjoinedNodes::Absent);
+        assert_eq!(planner.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()), afresh);
         let (seen, changes) = (sample.state.version, afresh.changes);
         if !changes.is_empty() {
             sample.done(Command::Place { at: time(1), seen, changes });
             assert_eq!(
-                kept.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()),
-                solve(&sample.state, Joining::Absent)
+                planner.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()),
+                solve(&sample.state, UnjoinedNodes::Absent)
             );
         }
     };
@@ -144,18 +144,18 @@ proptest! {
     /// It holds for an engine that gets every single change, and for one that gets several at once.
     #[test]
     fn decides_as_one_that_is_made_afresh(happenings in prop::collection::vec((happening(), any::<bool>()), 1..50)) {
-        let (mut sample, mut each, mut some) = (Sample::default(), Kept::default(), Kept::default());
-        for (happening, told) in &happenings {
+        let (mut sample, mut each, mut some) = (Sample::default(), IncrementalPlanner::default(), IncrementalPlanner::default());
+        for (happening, reported) in &happenings {
             happen(&mut sample, happening);
             if sample.state.spec.is_none() {
                 continue;
             }
-            let afresh = solve(&sample.state, Joining::Absent);
+            let afresh = solve(&sample.state, UnjoinedNodes::Absent);
             prop_assert_eq!(&each.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()), &afresh);
-            if *told {
+            if *reported {
                 prop_assert_eq!(&some.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()), &afresh);
             }
-            prop_assert_eq!(each.wanted(), &Wanted::new(&sample.state));
+            prop_assert_eq!(each.wanted(), &DesiredReplicas::new(&sample.state));
         }
     }
 }

@@ -10,7 +10,7 @@ const WITNESSED: Millis = Millis::new(500);
 
 /// The health of a declared replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum ReplicaHealth {
     /// The replica is on no node.
     Nowhere,
     /// The health is unknown: the node has not sent a heartbeat yet, or not recently, or not since the last decision
@@ -27,15 +27,15 @@ pub(super) enum Standing {
 
 /// A declared replica with its assignment, report and health.
 #[derive(Debug)]
-pub(super) struct Known<'a> {
-    pub(super) replica: ReplicaId,
+pub(super) struct ReplicaView<'a> {
+    pub(super) id: ReplicaId,
     pub(super) assignment: Option<&'a Assignment>,
     /// The report of its node, if it is about the assigned revision.
     pub(super) report: Option<&'a ReplicaReport>,
-    pub(super) standing: Standing,
+    pub(super) health: ReplicaHealth,
 }
 
-impl<'a> Known<'a> {
+impl<'a> ReplicaView<'a> {
     pub(super) fn new(
         state: &'a State,
         seen: &'a Observations,
@@ -44,16 +44,16 @@ impl<'a> Known<'a> {
         now: Timestamp,
     ) -> Self {
         let assignment = state.placed.get(&replica);
-        let (standing, report) = match assignment {
-            None => (Standing::Nowhere, None),
+        let (health, report) = match assignment {
+            None => (ReplicaHealth::Nowhere, None),
             Some(assignment) => judge(state, seen, &replica, assignment, healthy_for, now),
         };
-        Self { replica, assignment, report, standing }
+        Self { id: replica, assignment, report, health }
     }
 
     /// Returns true if the replica serves.
     pub(super) fn serves(&self) -> bool {
-        matches!(self.standing, Standing::Healthy | Standing::Proven)
+        matches!(self.health, ReplicaHealth::Healthy | ReplicaHealth::Proven)
     }
 }
 
@@ -64,13 +64,13 @@ fn judge<'a>(
     assignment: &Assignment,
     healthy_for: Millis,
     now: Timestamp,
-) -> (Standing, Option<&'a ReplicaReport>) {
+) -> (ReplicaHealth, Option<&'a ReplicaReport>) {
     let node = assignment.node.as_str();
     let Some(record) = state.nodes.get(node).filter(|record| !record.removed && state.declares(node)) else {
-        return (Standing::Down, None);
+        return (ReplicaHealth::Down, None);
     };
     let Some(observed) = seen.node(node).filter(|_| !record.lost && !seen.health().is_suspect(node)) else {
-        return (Standing::Unknown, None);
+        return (ReplicaHealth::Unknown, None);
     };
     // A report from before a restart is about the old process.
     let restart = state.restart_of(replica);
@@ -80,21 +80,21 @@ fn judge<'a>(
     let decided = state.placed.decision(replica).map_or(Timestamp::EPOCH, |decision| decision.at);
     let is_behind = record.generation != observed.generation;
     if is_behind && report.is_some_and(|report| now - seen.age(node, report, now) < decided) {
-        return (Standing::Unknown, None);
+        return (ReplicaHealth::Unknown, None);
     }
-    let stood = |report| {
+    let has_lasted = |report| {
         let by_now = seen.age(node, report, now) >= healthy_for;
         // One report is not enough: the replica may have brought its node down since.
         by_now && seen.age_when_heard(node, report) >= healthy_for.min(WITNESSED)
     };
-    let standing = match report {
-        Some(report) if is_healthy(report) && stood(report) => Standing::Proven,
-        Some(report) if is_healthy(report) => Standing::Healthy,
+    let health = match report {
+        Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Proven,
+        Some(report) if is_healthy(report) => ReplicaHealth::Healthy,
         // The replica may have become healthy since the last heartbeat.
-        _ if seen.is_outdated(node, now) => Standing::Unknown,
-        _ => Standing::Down,
+        _ if seen.is_outdated(node, now) => ReplicaHealth::Unknown,
+        _ => ReplicaHealth::Down,
     };
-    (standing, report)
+    (health, report)
 }
 
 #[cfg(test)]
@@ -109,17 +109,17 @@ mod tests {
     fn what_was_seen_to_serve_but_once_has_not_proved_itself() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
-        let standing = |seen: &Observations, now| {
-            Known::new(&sample.state, seen, replica("web/0"), Millis::new(500), now).standing
+        let health = |seen: &Observations, now| {
+            ReplicaView::new(&sample.state, seen, replica("web/0"), Millis::new(500), now).health
         };
         let mut seen = Observations::new(time(0));
         let healthy = |since| heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, since)]);
         seen.heartbeat(&name("n1"), healthy(0), time(1_000));
-        assert_eq!(standing(&seen, time(1_600)), Standing::Healthy, "its node may be gone");
+        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Healthy, "its node may be gone");
         seen.heartbeat(&name("n1"), healthy(450), time(1_450));
-        assert_eq!(standing(&seen, time(1_600)), Standing::Healthy);
+        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Healthy);
         seen.heartbeat(&name("n1"), healthy(500), time(1_500));
-        assert_eq!(standing(&seen, time(1_600)), Standing::Proven);
+        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Proven);
     }
 
     #[test]
@@ -129,8 +129,8 @@ mod tests {
         let mut seen = Observations::new(time(0));
         let starting = report("web/0", "a", ReplicaState::Starting, 0);
         seen.heartbeat(&name("n1"), heartbeat(vec![starting]), time(1_000));
-        let standing = |now| Known::new(&sample.state, &seen, replica("web/0"), Millis::new(100), now).standing;
-        assert_eq!(standing(time(1_900)), Standing::Down);
-        assert_eq!(standing(time(2_100)), Standing::Unknown);
+        let health = |now| ReplicaView::new(&sample.state, &seen, replica("web/0"), Millis::new(100), now).health;
+        assert_eq!(health(time(1_900)), ReplicaHealth::Down);
+        assert_eq!(health(time(2_100)), ReplicaHealth::Unknown);
     }
 }

@@ -6,11 +6,11 @@ use icefield_placement::{Acceptance, Change, Engine, Host, Solution};
 use icefield_spec::{FleetNode, Name, PortRange, ServiceName, Spec};
 
 use super::demands::Demands;
+use super::desired_replicas::{DesiredReplicas, nodes_of};
 use super::fitting::fitting;
-use super::host::{Joining, acceptance, host};
-use super::job_demands::Opened;
+use super::host::{UnjoinedNodes, acceptance, host};
+use super::job_demands::JobInputs;
 use super::objective::objective;
-use super::wanted::{Wanted, nodes_of};
 use crate::State;
 use crate::observe::ForeignPorts;
 use crate::state::{NodeRecord, ServiceRecord};
@@ -19,23 +19,23 @@ use crate::state::{NodeRecord, ServiceRecord};
 ///
 /// It decides like a new engine with the same state.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct IncrementalPlanner {
     engine: Engine,
     /// The version of the state that the engine has.
     version: Option<StateVersion>,
     spec: Option<Arc<Spec>>,
     demands: Demands,
-    hosts: BTreeMap<Name, Facts>,
+    hosts: BTreeMap<Name, NodeInputs>,
     suspects: BTreeSet<Name>,
     foreign_ports: ForeignPorts,
-    services: BTreeMap<ServiceName, Told>,
-    jobs: BTreeMap<ServiceName, Opened>,
-    wanted: Wanted,
+    services: BTreeMap<ServiceName, ServiceInputs>,
+    jobs: BTreeMap<ServiceName, JobInputs>,
+    wanted: DesiredReplicas,
 }
 
 /// The facts of a node's record that placement depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Facts {
+struct NodeInputs {
     acceptance: Acceptance,
     ports: Option<PortRange>,
     drivers: Vec<String>,
@@ -44,34 +44,34 @@ struct Facts {
 
 /// The facts that a service's demands were made from, besides its declaration and the placement.
 #[derive(Debug)]
-struct Told {
+struct ServiceInputs {
     record: ServiceRecord,
     ties: BTreeMap<u32, Name>,
 }
 
 /// The services whose replicas were placed, moved or removed.
-enum Moved<'a> {
+enum MovedServices<'a> {
     All,
     Some(BTreeSet<&'a ServiceName>),
 }
 
-impl Facts {
+impl NodeInputs {
     /// Reads the facts of a node, from its record and from what the leader has heard. Returns `None` if it was removed, even if it
     /// is declared.
-    fn of(state: &State, node: &Name, record: &NodeRecord, kept: &Kept) -> Option<Self> {
+    fn of(state: &State, node: &Name, record: &NodeRecord, planner: &IncrementalPlanner) -> Option<Self> {
         if record.removed {
             return None;
         }
         let acceptance = match acceptance(state, node, record) {
-            Acceptance::Ready if kept.suspects.contains(node) => Acceptance::Suspect,
+            Acceptance::Ready if planner.suspects.contains(node) => Acceptance::Suspect,
             acceptance => acceptance,
         };
-        let foreign_ports = kept.foreign_ports.get(node).cloned().unwrap_or_default();
+        let foreign_ports = planner.foreign_ports.get(node).cloned().unwrap_or_default();
         Some(Self { acceptance, ports: record.capacity.ports, drivers: record.drivers.clone(), foreign_ports })
     }
 }
 
-impl Moved<'_> {
+impl MovedServices<'_> {
     fn has(&self, service: &ServiceName) -> bool {
         match self {
             Self::All => true,
@@ -80,12 +80,12 @@ impl Moved<'_> {
     }
 }
 
-impl Kept {
+impl IncrementalPlanner {
     /// Returns the changes that the placement of `state` needs, without new replicas on `suspects`, and without `foreign_ports`.
     pub(super) fn solve(&mut self, state: &State, suspects: &BTreeSet<Name>, foreign_ports: &ForeignPorts) -> Solution {
         self.suspects.clone_from(suspects);
         self.foreign_ports.clone_from(foreign_ports);
-        self.tell(state);
+        self.sync(state);
         self.engine.solve()
     }
 
@@ -96,7 +96,7 @@ impl Kept {
         let hosts: Vec<Host> = nodes
             .iter()
             .filter_map(|node| {
-                let mut host = host(state, &spec.fleet_node(node.as_str())?, Joining::Absent)?;
+                let mut host = host(state, &spec.fleet_node(node.as_str())?, UnjoinedNodes::Absent)?;
                 let facts = self.hosts.get(*node)?;
                 host.acceptance = facts.acceptance;
                 host.foreign_ports.clone_from(&facts.foreign_ports);
@@ -114,7 +114,7 @@ impl Kept {
     }
 
     /// Returns the replicas that the services are to have, as of the last decision.
-    pub(super) fn wanted(&self) -> &Wanted {
+    pub(super) fn wanted(&self) -> &DesiredReplicas {
         &self.wanted
     }
 
@@ -123,23 +123,23 @@ impl Kept {
         fitting(&mut self.engine, state.placed.placement(), changes).ok()
     }
 
-    fn tell(&mut self, state: &State) {
+    fn sync(&mut self, state: &State) {
         let Some(spec) = state.spec.clone() else { return };
         let before = self.spec.replace(Arc::clone(&spec));
         // Every spec that is put in force is a new allocation, so the pointers are enough to compare.
-        let respecified = !before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &spec));
-        let rehosted = if respecified {
-            self.tell_policy(before.as_deref(), &spec);
-            self.tell_fleet(state, before.as_deref(), &spec)
+        let spec_changed = !before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &spec));
+        let hosts_changed = if spec_changed {
+            self.sync_policy(before.as_deref(), &spec);
+            self.sync_fleet(state, before.as_deref(), &spec)
         } else {
-            self.tell_nodes(state)
+            self.sync_nodes(state)
         };
-        let moved = self.tell_placement(state);
-        self.tell_services(state, before.as_deref().filter(|_| respecified), &spec, rehosted, &moved);
+        let moved = self.sync_placement(state);
+        self.sync_services(state, before.as_deref().filter(|_| spec_changed), &spec, hosts_changed, &moved);
         self.version = Some(state.version);
     }
 
-    fn tell_policy(&mut self, before: Option<&Spec>, spec: &Spec) {
+    fn sync_policy(&mut self, before: Option<&Spec>, spec: &Spec) {
         self.engine.set_objective(objective(spec));
         let gone = before.into_iter().flat_map(|before| before.namespaces.keys());
         for namespace in gone.filter(|namespace| !spec.namespaces.contains_key(*namespace)) {
@@ -151,7 +151,7 @@ impl Kept {
     }
 
     /// Updates the nodes after another spec was put in force. Returns true if any has changed.
-    fn tell_fleet(&mut self, state: &State, before: Option<&Spec>, spec: &Spec) -> bool {
+    fn sync_fleet(&mut self, state: &State, before: Option<&Spec>, spec: &Spec) -> bool {
         let mut changed = false;
         let gone: Vec<Name> =
             self.hosts.keys().filter(|node| spec.fleet_node(node.as_str()).is_none()).cloned().collect();
@@ -162,26 +162,26 @@ impl Kept {
         }
         for node in spec.fleet() {
             let Some(record) = state.nodes.get(&node.name) else { continue };
-            let facts = Facts::of(state, &node.name, record, self);
+            let facts = NodeInputs::of(state, &node.name, record, self);
             let same = self.hosts.get(&node.name) == facts.as_ref()
                 && before.and_then(|before| before.fleet_node(node.name.as_str())).as_ref() == Some(&node);
             if !same {
-                changed |= self.tell_node(state, &node, facts);
+                changed |= self.sync_node(state, &node, facts);
             }
         }
         changed
     }
 
     /// Updates the nodes whose records have changed. Returns true if there are any.
-    fn tell_nodes(&mut self, state: &State) -> bool {
+    fn sync_nodes(&mut self, state: &State) -> bool {
         let mut changed = false;
         let Some(spec) = self.spec.clone() else { return false };
         for (name, record) in &state.nodes {
-            let facts = Facts::of(state, name, record, self);
+            let facts = NodeInputs::of(state, name, record, self);
             if self.hosts.get(name) != facts.as_ref()
                 && let Some(node) = spec.fleet_node(name.as_str())
             {
-                changed |= self.tell_node(state, &node, facts);
+                changed |= self.sync_node(state, &node, facts);
             }
         }
         changed
@@ -189,8 +189,8 @@ impl Kept {
 
     /// Updates a declared node; `facts` is `None` if the node is gone. Returns false if the engine did not have it
     /// anyway.
-    fn tell_node(&mut self, state: &State, node: &FleetNode<'_>, facts: Option<Facts>) -> bool {
-        let Some((host, facts)) = host(state, node, Joining::Absent).zip(facts) else {
+    fn sync_node(&mut self, state: &State, node: &FleetNode<'_>, facts: Option<NodeInputs>) -> bool {
+        let Some((host, facts)) = host(state, node, UnjoinedNodes::Absent).zip(facts) else {
             self.engine.remove_host(&node.name);
             return self.hosts.remove(&node.name).is_some();
         };
@@ -200,21 +200,21 @@ impl Kept {
         true
     }
 
-    fn tell_placement<'s>(&mut self, state: &'s State) -> Moved<'s> {
+    fn sync_placement<'s>(&mut self, state: &'s State) -> MovedServices<'s> {
         let Some(changed) = self.version.and_then(|version| state.placed.changed_since(version)) else {
             self.engine.set_placement(state.placed.placement());
-            return Moved::All;
+            return MovedServices::All;
         };
         let mut services = BTreeSet::new();
         for replica in changed {
             self.engine.set_replica(replica.clone(), state.placed.get(replica).cloned());
             services.insert(&replica.service);
         }
-        Moved::Some(services)
+        MovedServices::Some(services)
     }
 
-    /// Updates the jobs whose demands may have changed; see [`Self::tell_services`].
-    fn tell_jobs(&mut self, state: &State, before: Option<&Spec>, spec: &Spec, all: bool) {
+    /// Updates the jobs whose demands may have changed; see [`Self::sync_services`].
+    fn sync_jobs(&mut self, state: &State, before: Option<&Spec>, spec: &Spec, all: bool) {
         let gone: Vec<ServiceName> = self.jobs.keys().filter(|name| !spec.jobs.contains_key(*name)).cloned().collect();
         for name in gone {
             // A service may have the name now. It is updated after this.
@@ -222,21 +222,28 @@ impl Kept {
             self.jobs.remove(&name);
         }
         for (name, job) in &spec.jobs {
-            let Some(opened) = Opened::of(state, name) else { continue };
+            let Some(inputs) = JobInputs::of(state, name) else { continue };
             let redeclared = before.is_some_and(|before| before.jobs.get(name) != Some(job));
-            if all || redeclared || self.jobs.get(name) != Some(&opened) {
-                self.engine.set_service(name.clone(), opened.demands(self.demands, state, name, job));
-                self.jobs.insert(name.clone(), opened);
+            if all || redeclared || self.jobs.get(name) != Some(&inputs) {
+                self.engine.set_service(name.clone(), inputs.demands(self.demands, state, name, job));
+                self.jobs.insert(name.clone(), inputs);
             }
         }
     }
 
     /// Updates the services whose demands may have changed; `before` is the previous spec, if another one was put in
     /// force.
-    fn tell_services(&mut self, state: &State, before: Option<&Spec>, spec: &Spec, rehosted: bool, moved: &Moved<'_>) {
+    fn sync_services(
+        &mut self,
+        state: &State,
+        before: Option<&Spec>,
+        spec: &Spec,
+        hosts_changed: bool,
+        moved: &MovedServices<'_>,
+    ) {
         let demands = Demands::of(spec);
         let all = std::mem::replace(&mut self.demands, demands) != demands;
-        self.tell_jobs(state, before, spec, all);
+        self.sync_jobs(state, before, spec, all);
         let gone: Vec<ServiceName> =
             self.services.keys().filter(|name| !spec.services.contains_key(*name)).cloned().collect();
         for name in gone {
@@ -247,12 +254,12 @@ impl Kept {
         for (name, service) in &spec.services {
             let Some(record) = state.services.get(name) else { continue };
             let redeclared = before.is_some_and(|before| before.services.get(name) != Some(service));
-            let told = self.services.get(name);
-            let fresh = all || redeclared || told.is_none_or(|told| told.record != *record);
+            let previous = self.services.get(name);
+            let fresh = all || redeclared || previous.is_none_or(|previous| previous.record != *record);
             let ties = if !service.daemon {
                 self.wanted.remove(name);
                 state.ties.service(name.as_str()).cloned().unwrap_or_default()
-            } else if fresh || rehosted || moved.has(name) {
+            } else if fresh || hosts_changed || moved.has(name) {
                 let nodes = nodes_of(&self.engine, state, name, service);
                 self.wanted.set(state, name, nodes.clone());
                 nodes
@@ -261,10 +268,10 @@ impl Kept {
             };
             // Only during a rollout does the revision that a replica is to have depend on the one that it has.
             let rolling = !record.rollout.is_over() && moved.has(name);
-            if fresh || rolling || told.is_none_or(|told| told.ties != ties) {
+            if fresh || rolling || previous.is_none_or(|previous| previous.ties != ties) {
                 let made = demands.make(state, &self.wanted, name, service, record);
                 self.engine.set_service(name.clone(), made);
-                self.services.insert(name.clone(), Told { record: record.clone(), ties });
+                self.services.insert(name.clone(), ServiceInputs { record: record.clone(), ties });
             }
         }
     }

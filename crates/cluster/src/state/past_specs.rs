@@ -65,7 +65,7 @@ impl KeptSpecs {
 }
 
 /// The spec in force before a command.
-pub(super) struct Before {
+pub(super) struct PreviousSpec {
     version: StateVersion,
     spec: Arc<Spec>,
     scales: Scales,
@@ -73,15 +73,16 @@ pub(super) struct Before {
 
 impl State {
     /// Returns the spec in force, for [`Self::keep_spec`] after the next command.
-    pub(super) fn before(&self) -> Option<Before> {
-        let (version, spec) = (self.history.back()?.version, Arc::clone(self.spec.as_ref()?));
-        Some(Before { version, spec, scales: self.scales.clone() })
+    pub(super) fn before(&self) -> Option<PreviousSpec> {
+        let version = self.history.back()?.version;
+        let spec = Arc::clone(self.spec.as_ref()?);
+        Some(PreviousSpec { version, spec, scales: self.scales.clone() })
     }
 
     /// Keeps the spec that was in force before `version`, if that version has put another one in force.
-    pub(super) fn keep_spec(&mut self, version: StateVersion, before: Option<Before>) {
+    pub(super) fn keep_spec(&mut self, version: StateVersion, before: Option<PreviousSpec>) {
         let is_new = self.history.back().is_some_and(|entry| entry.version == version);
-        if let Some(Before { version, spec, scales }) = before.filter(|_| is_new) {
+        if let Some(PreviousSpec { version, spec, scales }) = before.filter(|_| is_new) {
             self.kept_specs.add(version, scales.taken_out(&spec));
         }
     }

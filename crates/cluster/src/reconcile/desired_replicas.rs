@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_placement::{Engine, driver_of};
 use icefield_spec::{Name, Service, ServiceName};
 
-use super::host::{Joining, host};
+use super::host::{UnjoinedNodes, host};
 use crate::State;
 use crate::state::ServiceRecord;
 
@@ -12,7 +12,7 @@ use crate::state::ServiceRecord;
 /// Most services have the declared number. A daemon has one replica for each node that it fits on, so its replicas come
 /// and go with the nodes. A replica on a lost node keeps its place, because it may still run, but nothing waits for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct DesiredReplicas {
     daemons: BTreeMap<ServiceName, Daemon>,
 }
 
@@ -25,7 +25,7 @@ struct Daemon {
     lost: BTreeSet<u32>,
 }
 
-impl Wanted {
+impl DesiredReplicas {
     /// Computes them from the state.
     pub(crate) fn new(state: &State) -> Self {
         let mut wanted = Self::default();
@@ -35,7 +35,7 @@ impl Wanted {
             return wanted;
         }
         let mut engine = Engine::new();
-        for host in spec.fleet().filter_map(|node| host(state, &node, Joining::Absent)) {
+        for host in spec.fleet().filter_map(|node| host(state, &node, UnjoinedNodes::Absent)) {
             engine.set_host(host);
         }
         for (name, service) in daemons {
@@ -96,11 +96,16 @@ pub(super) fn nodes_of(engine: &Engine, state: &State, name: &ServiceName, servi
     let Some(tied) = state.ties.service(name.as_str()) else { return nodes };
     let before: BTreeMap<&Name, u32> = tied.iter().map(|(index, node)| (node, *index)).collect();
     let mut taken: BTreeSet<u32> = tied.keys().copied().collect();
-    let (mut settled, mut further) = (BTreeMap::new(), Vec::new());
+    let mut settled = BTreeMap::new();
+    let mut further = Vec::new();
     for (index, node) in nodes {
         match before.get(&node) {
-            Some(index) => drop(settled.insert(*index, node)),
-            None if taken.insert(index) => drop(settled.insert(index, node)),
+            Some(index) => {
+                settled.insert(*index, node);
+            }
+            None if taken.insert(index) => {
+                settled.insert(index, node);
+            }
             None => further.push(node),
         }
     }
@@ -133,7 +138,7 @@ mod tests {
 
     /// Applies the placement's changes, and returns the nodes of all replicas.
     fn settle(sample: &mut Sample) -> String {
-        let (changes, seen) = (solve(&sample.state, Joining::Absent).changes, sample.state.version);
+        let (changes, seen) = (solve(&sample.state, UnjoinedNodes::Absent).changes, sample.state.version);
         if !changes.is_empty() {
             assert!(changes.iter().all(|change| !matches!(change.kind, ChangeKind::Move { .. })), "{changes:?}");
             sample.done(Command::Place { at: time(0), seen, changes });
@@ -142,14 +147,14 @@ mod tests {
         let placed: Vec<_> = placed.map(|(index, assignment)| format!("{index} on {}", assignment.node)).collect();
         let log = &sample.state.spec.as_ref().unwrap().services["log"];
         let record = &sample.state.services["log"];
-        assert_eq!(Wanted::new(&sample.state).all(&name("log"), log, record).len(), placed.len());
+        assert_eq!(DesiredReplicas::new(&sample.state).all(&name("log"), log, record).len(), placed.len());
         placed.join(", ")
     }
 
     /// Returns the indexes of the daemon's own replicas.
     fn own(sample: &Sample) -> Vec<u32> {
         let log = &sample.state.spec.as_ref().unwrap().services["log"];
-        Wanted::new(&sample.state).own(&name("log"), log, &sample.state.services["log"])
+        DesiredReplicas::new(&sample.state).own(&name("log"), log, &sample.state.services["log"])
     }
 
     fn lease(sample: &mut Sample, node: &str, lost: bool) {

@@ -4,15 +4,15 @@ use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{ServiceName, Timestamp};
 
-use super::kept::Kept;
-use super::standing::{Known, Standing};
-use super::wanted::Wanted;
+use super::desired_replicas::DesiredReplicas;
+use super::incremental_planner::IncrementalPlanner;
+use super::replica_view::{ReplicaHealth, ReplicaView};
 use crate::State;
 use crate::observe::Observations;
 
 /// The moves that could be made now, as far as the health of services goes.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Possible {
+pub(super) struct SafeMoves {
     basis: StateVersion,
     moves: Vec<Move>,
     /// The number of replicas of each service that may be taken down.
@@ -28,9 +28,15 @@ struct Move {
     serves: bool,
 }
 
-impl Possible {
+impl SafeMoves {
     /// Selects those of `changes` that could be made now.
-    pub(super) fn new(state: &State, seen: &Observations, wanted: &Wanted, changes: &[Change], now: Timestamp) -> Self {
+    pub(super) fn new(
+        state: &State,
+        seen: &Observations,
+        wanted: &DesiredReplicas,
+        changes: &[Change],
+        now: Timestamp,
+    ) -> Self {
         let mut possible = Self { basis: state.basis, ..Self::default() };
         for change in changes {
             match possible.judge(state, seen, wanted, change, now) {
@@ -46,28 +52,31 @@ impl Possible {
         &mut self,
         state: &State,
         seen: &Observations,
-        wanted: &Wanted,
+        wanted: &DesiredReplicas,
         change: &Change,
         now: Timestamp,
     ) -> Option<Move> {
-        let (name, index) = (&change.replica.service, change.replica.index);
+        let name = &change.replica.service;
+        let index = change.replica.index;
         let service = state.spec.as_deref()?.services.get(name)?;
         let record = state.services.get(name)?;
         if record.rollout.is_under_way() && !record.rollout.rests() {
             return None;
         }
-        let (max_unavailable, healthy_for) = (service.update.max_unavailable, service.update.healthy_for);
-        let standing = |index| Known::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now).standing;
+        let max_unavailable = service.update.max_unavailable;
+        let healthy_for = service.update.healthy_for;
+        let health =
+            |index| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now).health;
         let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| {
             let indexes = wanted.own(name, service, record).into_iter();
-            let unproven = indexes.filter(|index| standing(*index) != Standing::Proven).count();
+            let unproven = indexes.filter(|index| health(*index) != ReplicaHealth::Proven).count();
             max_unavailable.max(1).saturating_sub(u32::try_from(unproven).unwrap_or(u32::MAX))
         });
-        let serves = match standing(index) {
+        let serves = match health(index) {
             // A replica that does not serve can move at any time.
-            Standing::Down | Standing::Nowhere => false,
-            Standing::Healthy | Standing::Proven if allowed > 0 => true,
-            Standing::Healthy | Standing::Proven | Standing::Unknown => return None,
+            ReplicaHealth::Down | ReplicaHealth::Nowhere => false,
+            ReplicaHealth::Healthy | ReplicaHealth::Proven if allowed > 0 => true,
+            ReplicaHealth::Healthy | ReplicaHealth::Proven | ReplicaHealth::Unknown => return None,
         };
         let mut change = change.clone();
         if let ChangeKind::Place { to } | ChangeKind::Move { to, .. } = &mut change.kind {
@@ -84,22 +93,25 @@ impl Possible {
 
     /// Returns moves that lead to a placement without further changes. It tries all allowed moves at once, and then one
     /// by one.
-    pub(super) fn step(self, state: &State, kept: &mut Kept) -> Vec<Change> {
+    pub(super) fn step(self, state: &State, planner: &mut IncrementalPlanner) -> Vec<Change> {
         let mut allowed = self.allowed.clone();
         let first = self.moves.iter().filter(|one| one.take(&mut allowed)).map(|one| one.change.clone());
-        if let Some(changes) = kept.fitting(state, &first.collect::<Vec<_>>()) {
+        if let Some(changes) = planner.fitting(state, &first.collect::<Vec<_>>()) {
             return changes;
         }
-        let (mut allowed, mut step) = (self.allowed, Vec::new());
+        let mut allowed = self.allowed;
+        let mut step = Vec::new();
         for one in self.moves {
             let mut left = allowed.clone();
             if !one.take(&mut left) {
                 continue;
             }
             step.push(one.change);
-            match kept.fitting(state, &step) {
+            match planner.fitting(state, &step) {
                 Some(fitting) => (step, allowed) = (fitting, left),
-                None => drop(step.pop()),
+                None => {
+                    step.pop();
+                }
             }
         }
         step
