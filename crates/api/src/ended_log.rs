@@ -1,4 +1,4 @@
-use icefield_spec::Name;
+use icefield_spec::{Name, ReplicaIndex};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub struct EndedLogs {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct EndedLog {
     /// The replica's index in its service.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The node that still has the log.
     pub node: Name,
 }

@@ -1,6 +1,6 @@
 use std::fmt;
 
-use icefield_spec::{Millis, Name, Revision, Schedule, ServiceName, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, Revision, Schedule, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +71,7 @@ pub struct JobRun {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobAttempt {
     /// The attempt's number, which is unique in the cluster. `migrate/7` is the name of its replica, also for its log.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The node that it runs or ran on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use icefield_spec::{Name, Revision, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub struct PlanReport {
     /// The changes: first those of declarations, then those of replicas.
     pub changes: Vec<PlannedChange>,
     /// The node that each replica would be on, by service and index.
-    pub placement: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
+    pub placement: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Name>>,
     /// The replicas that would fit on no node.
     pub unplaced: Vec<UnplacedReplica>,
     /// The services that `icefield scale` has scaled, with the number in the file.
@@ -85,7 +85,7 @@ pub struct UnplacedReplica {
     /// The replica's service.
     pub service: ServiceName,
     /// The replica's index.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The rules that exclude nodes.
     pub reasons: Vec<UnplacedReason>,
 }

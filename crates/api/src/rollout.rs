@@ -1,4 +1,4 @@
-use icefield_spec::{Revision, ServiceName, Timestamp};
+use icefield_spec::{ReplicaIndex, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ pub enum RolloutAction {
     /// Restart all replicas where they are, a few at a time.
     Restart,
     /// Restart this replica at once.
-    RestartReplica(u32),
+    RestartReplica(ReplicaIndex),
     /// Go back to this revision. All replicas must have proved themselves with it, and it must still be stored.
     UndoTo(Revision),
 }

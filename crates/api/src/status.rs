@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Bytes, Cpu, Name, Revision, ServiceName, Timestamp};
+use icefield_spec::{Bytes, Cpu, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -171,7 +171,7 @@ pub enum RolloutState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaStatus {
     /// The replica's index in its service.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The node that it is on; none if it is not placed.
     pub node: Option<Name>,
     /// Its state.

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_spec::{Bytes, Name, ServiceName, Timestamp};
+use icefield_spec::{Bytes, Name, ReplicaIndex, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub struct VolumeOwner {
     pub service: ServiceName,
     /// The index of the replica; `None` for a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub index: Option<u32>,
+    pub index: Option<ReplicaIndex>,
 }
 
 /// The use of volumes.

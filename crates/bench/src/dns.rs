@@ -8,7 +8,7 @@ use domain::base::name::Name as DomainName;
 use domain::base::{Message, MessageBuilder};
 use icefield_dns::{DnsServer, Forward, Zone};
 use icefield_plan::Endpoint;
-use icefield_spec::Name;
+use icefield_spec::{Name, ReplicaIndex};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 
@@ -78,7 +78,7 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
             let ports = BTreeMap::from([(Name::new("http")?, 8_080)]);
             Ok(Endpoint { index, node: Name::new("n1")?, address, ports, protocols: BTreeMap::new() })
         };
-        let endpoints: Result<Vec<Endpoint>, Failure> = (0..REPLICAS).map(endpoint).collect();
+        let endpoints: Result<Vec<Endpoint>, Failure> = ReplicaIndex::first(REPLICAS).map(endpoint).collect();
         zone.set(&format!("service-{service}").parse()?, &endpoints?);
     }
     // A thread inherits the cores of the thread that starts it.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_client::LogRequest;
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 use serde::Serialize;
 
 use crate::dev_cluster::{DevCluster, all_healthy};
@@ -129,7 +129,7 @@ async fn read(
     request: &LogRequest,
     mut each: impl FnMut(&str),
 ) -> Result<String, Failure> {
-    let mut log = cluster.client.logs(service, index, request).await?;
+    let mut log = cluster.client.logs(service, ReplicaIndex::new(index), request).await?;
     let mut last = String::new();
     while let Some(received) = log.next().await? {
         for line in received.lines {

@@ -140,6 +140,8 @@ impl EndpointCatalog {
 
 #[cfg(test)]
 mod tests {
+    use icefield_spec::ReplicaIndex;
+
     use super::*;
     use crate::state::sample::{name, time};
 
@@ -152,7 +154,7 @@ mod tests {
                 ports: BTreeMap::new(),
                 protocols: BTreeMap::new(),
             };
-            (0..count).map(endpoint).collect()
+            ReplicaIndex::first(count).map(endpoint).collect()
         };
         services.iter().map(|(text, count)| (name(text), endpoints(*count))).collect()
     }

@@ -1,4 +1,4 @@
-use icefield_spec::{DOMAIN, Protocols};
+use icefield_spec::{DOMAIN, Protocols, ReplicaIndex};
 
 use crate::zone::{Replica, Service, Zone};
 
@@ -81,7 +81,7 @@ fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
             }
             _ => Lookup::Nothing,
         },
-        [index] => match index.parse::<u32>() {
+        [index] => match index.parse::<ReplicaIndex>() {
             // `03` is not a name of replica 3.
             Ok(number) if number.to_string() == *index => {
                 service.replica(number).map_or(Lookup::Nothing, Lookup::Replica)

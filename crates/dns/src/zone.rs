@@ -2,7 +2,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use icefield_plan::Endpoint;
-use icefield_spec::{Name, Protocols, ServiceName};
+use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 
 /// The time that clients may cache an answer, in seconds. It also applies to answers that a name does not exist.
 pub const TTL: u32 = 1;
@@ -42,7 +42,7 @@ pub(crate) struct Service {
 /// A healthy replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    pub(crate) index: u32,
+    pub(crate) index: ReplicaIndex,
     /// The addresses of its node. They are missing while the node's host name has not been resolved.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) ports: Vec<(Name, u16)>,
@@ -184,7 +184,7 @@ impl Service {
         !self.replicas.is_empty() && self.replicas.iter().all(|replica| replica.addresses.is_empty())
     }
 
-    pub(crate) fn replica(&self, index: u32) -> Option<&Replica> {
+    pub(crate) fn replica(&self, index: ReplicaIndex) -> Option<&Replica> {
         let at = self.replicas.binary_search_by_key(&index, |replica| replica.index).ok()?;
         self.replicas.get(at)
     }

@@ -12,6 +12,7 @@ use domain::base::{Message, MessageBuilder};
 use domain::rdata::A;
 use icefield_dns::{DnsError, DnsServer, Forward, Zone};
 use icefield_plan::Endpoint;
+use icefield_spec::ReplicaIndex;
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
@@ -26,7 +27,7 @@ fn zone(replicas: u32) -> Arc<RwLock<Zone>> {
 
 fn endpoints(replicas: u32) -> Vec<Endpoint> {
     let endpoint = |index| Endpoint {
-        index,
+        index: ReplicaIndex::new(index),
         node: name("n1"),
         address: format!("10.0.{}.{}", index / 250, index % 250),
         ports: BTreeMap::new(),

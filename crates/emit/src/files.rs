@@ -1,22 +1,22 @@
 //! The places of replicas' configuration files on a node. Their content is rendered when a cluster is compiled. For
 //! files that contain a secret, only the place is written.
 
-use icefield_spec::{ConfigFile, FileContent, FileMode, Run, ServiceName, Unit, credential_name};
+use icefield_spec::{ConfigFile, FileContent, FileMode, ReplicaIndex, Run, ServiceName, Unit, credential_name};
 
 use crate::{EmitError, Target};
 
 /// Returns the folder with the files of a replica.
-pub(crate) fn folder(service: &ServiceName, index: u32) -> String {
+pub(crate) fn folder(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("/etc/icefield/files/{}-{index}", service.file_name())
 }
 
 /// Returns the path of a replica's file within the emitted files. `path` is the file's declared path.
-pub(crate) fn emitted(service: &ServiceName, index: u32, path: &str) -> String {
+pub(crate) fn emitted(service: &ServiceName, index: ReplicaIndex, path: &str) -> String {
     format!("{}-{index}/{}", service.file_name(), path.trim_start_matches('/'))
 }
 
 /// Returns the folder in which systemd puts the secret files while the replica runs.
-pub(crate) fn credentials(service: &ServiceName, index: u32) -> String {
+pub(crate) fn credentials(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("/run/credentials/icefield-{}@{index}.service", service.file_name())
 }
 
@@ -38,7 +38,11 @@ pub(crate) fn special_modes(unit: &Unit) -> impl Iterator<Item = (&str, FileMode
 }
 
 /// Returns the path on the node of each file of a replica, by its declared path.
-pub(crate) fn on_node(service: &ServiceName, index: u32, unit: &Unit) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn on_node(
+    service: &ServiceName,
+    index: ReplicaIndex,
+    unit: &Unit,
+) -> impl Iterator<Item = (String, String)> {
     let folder = folder(service, index);
     let credentials = credentials(service, index);
     unit.files.iter().map(move |(path, file)| {

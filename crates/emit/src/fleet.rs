@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
 use icefield_plan::{Endpoint, NodePlan, PlannedReplica, endpoints_in};
-use icefield_spec::{Job, Revision, ServiceName, ServiceRef, Spec, Unit};
+use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, Unit};
 
 use crate::{EmitError, File, check};
 
@@ -34,7 +34,7 @@ pub(crate) struct ServiceRevision<'a> {
 /// The replicas of one service revision on a node.
 pub(crate) struct Group<'p, 'a> {
     pub(crate) service: &'p ServiceRevision<'a>,
-    pub(crate) replicas: Vec<(u32, &'p PlannedReplica)>,
+    pub(crate) replicas: Vec<(ReplicaIndex, &'p PlannedReplica)>,
 }
 
 impl<'a> Fleet<'a> {

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 use icefield_plan::{NodePlan, PlannedReplica};
 use icefield_spec::template::{self, TemplateData};
 use icefield_spec::{
-    FileContent, InvalidReference, Name, ReplicaContext, Revision, ServiceName, ServiceRef, Unit, replica_variables,
+    FileContent, InvalidReference, Name, ReplicaContext, ReplicaIndex, Revision, ServiceName, ServiceRef, Unit,
+    replica_variables,
 };
 
 use crate::fleet::ServiceRevision;
@@ -18,7 +19,7 @@ pub(crate) struct Replica<'a> {
     service: &'a ServiceName,
     revision: Revision,
     unit: &'a Unit,
-    index: u32,
+    index: ReplicaIndex,
     ports: &'a BTreeMap<Name, u16>,
     volumes: String,
     files: String,
@@ -31,7 +32,7 @@ impl<'a> Replica<'a> {
     pub(crate) fn new(
         plan: &'a NodePlan,
         service: &ServiceRevision<'a>,
-        index: u32,
+        index: ReplicaIndex,
         planned: &'a PlannedReplica,
     ) -> Self {
         let ServiceRevision { service: name, revision, unit, .. } = *service;

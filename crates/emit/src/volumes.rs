@@ -1,24 +1,28 @@
 //! The places of replicas' volumes on a node. They are the same for all targets.
 
-use icefield_spec::{ServiceName, Unit, VolumeSource};
+use icefield_spec::{ReplicaIndex, ServiceName, Unit, VolumeSource};
 
 /// The folder in which systemd keeps the state of units.
 const STATE: &str = "/var/lib";
 
 /// Returns the folder that contains a replica's volumes.
-pub(crate) fn folder(service: &ServiceName, index: u32) -> String {
+pub(crate) fn folder(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("{STATE}/{}", state_directory(service, index))
 }
 
 /// Returns the path of each volume of a replica.
-pub(crate) fn paths(service: &ServiceName, index: u32, unit: &Unit) -> impl Iterator<Item = String> {
+pub(crate) fn paths(service: &ServiceName, index: ReplicaIndex, unit: &Unit) -> impl Iterator<Item = String> {
     let folder = folder(service, index);
     unit.volumes.keys().map(move |volume| format!("{folder}/{volume}"))
 }
 
 /// Returns the volumes that are folders on the node, for systemd's `StateDirectory=`. systemd creates them before the
 /// replica starts, and keeps them.
-pub(crate) fn state_directories(service: &ServiceName, index: u32, unit: &Unit) -> impl Iterator<Item = String> {
+pub(crate) fn state_directories(
+    service: &ServiceName,
+    index: ReplicaIndex,
+    unit: &Unit,
+) -> impl Iterator<Item = String> {
     let folder = state_directory(service, index);
     let own = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
     own.map(move |(volume, _)| format!("{folder}/{volume}"))
@@ -27,7 +31,7 @@ pub(crate) fn state_directories(service: &ServiceName, index: u32, unit: &Unit) 
 /// Returns the volumes of a replica that must be mounted, each with its folder and its source.
 pub(crate) fn mounted<'u>(
     service: &ServiceName,
-    index: u32,
+    index: ReplicaIndex,
     unit: &'u Unit,
 ) -> impl Iterator<Item = (String, &'u VolumeSource)> + use<'u> {
     let folder = folder(service, index);
@@ -35,6 +39,6 @@ pub(crate) fn mounted<'u>(
     elsewhere.map(move |(name, volume)| (format!("{folder}/{name}"), &volume.source))
 }
 
-fn state_directory(service: &ServiceName, index: u32) -> String {
+fn state_directory(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("icefield/volumes/{}-{index}", service.file_name())
 }

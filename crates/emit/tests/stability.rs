@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use common::{name, plans, shop};
 use icefield_emit::{Emitter, Target, Tree, emit};
-use icefield_spec::Spec;
+use icefield_spec::{ReplicaIndex, Spec};
 
 fn changed<'a>(before: &'a Tree, after: &'a Tree) -> BTreeSet<&'a str> {
     let paths: BTreeSet<&str> = before.iter().chain(after.iter()).map(|(path, _)| path).collect();
@@ -79,7 +79,7 @@ fn a_moved_replica_changes_two_nodes_and_its_endpoints() {
     let spec = shop(true);
     let before = plans(&spec);
     let mut after = before.clone();
-    let store = icefield_placement::ReplicaId::new(name("store"), 0);
+    let store = icefield_placement::ReplicaId::new(name("store"), ReplicaIndex::new(0));
     let replica = after[1].replicas.remove(&store).expect("it is there");
     let unit = after[1].units.remove(&replica.revision).expect("it is there");
     after[3].units.insert(replica.revision, unit);

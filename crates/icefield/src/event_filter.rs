@@ -1,6 +1,7 @@
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use icefield_api::{Event, EventKind};
+use icefield_spec::ReplicaIndex;
 
 use crate::time_argument::TimeArgument;
 
@@ -38,7 +39,7 @@ impl EventFilter {
 fn refers_to(full: &str, name: &str) -> bool {
     let own = full.rsplit_once(' ').map_or(full, |(_, own)| own);
     let service = match own.rsplit_once('/') {
-        Some((service, index)) if index.parse::<u32>().is_ok() => service,
+        Some((service, index)) if index.parse::<ReplicaIndex>().is_ok() => service,
         _ => own,
     };
     let of_namespace = |whole: &str| whole.split_once('/').is_some_and(|(_, rest)| rest == name);

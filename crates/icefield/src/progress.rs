@@ -189,6 +189,7 @@ fn job_progress(job: &JobStatus) -> Result<String, String> {
 #[cfg(test)]
 pub(crate) mod tests {
     use icefield_api::{ReplicaStatus, ServiceStatus};
+    use icefield_spec::ReplicaIndex;
 
     use super::*;
 
@@ -197,7 +198,7 @@ pub(crate) mod tests {
     pub(crate) fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: RolloutState) -> Status {
         let revision = Revision::of("spec");
         let replica = |(index, (state, message)): (usize, (Option<ReplicaState>, Option<&str>))| ReplicaStatus {
-            index: index as u32,
+            index: ReplicaIndex::new(index as u32),
             node: state.map(|_| "n".parse().unwrap()),
             state: state.unwrap_or(ReplicaState::Pending),
             pid: None,

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, Revision, Rules, Service, Unit};
+use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Service, Unit};
 
 /// Identical replicas of one service revision that must run.
 ///
@@ -10,7 +10,7 @@ pub struct Demand {
     /// The service revision.
     pub revision: Revision,
     /// The indexes of the replicas, in ascending order without duplicates.
-    pub indexes: Vec<u32>,
+    pub indexes: Vec<ReplicaIndex>,
     /// The processor time that one replica needs.
     pub cpu: Cpu,
     /// The memory that one replica needs.
@@ -32,7 +32,7 @@ pub struct Demand {
     /// The namespace whose quota the replicas count towards.
     pub namespace: Option<Name>,
     /// The node that each tied replica must be on, by the replica's index.
-    pub ties: BTreeMap<u32, Name>,
+    pub ties: BTreeMap<ReplicaIndex, Name>,
     /// True if the replicas keep their place on a lost node: no other node may run them, and the lost one may still do so.
     pub survives_loss: bool,
     /// True if these replicas run beside the service's own ones for a while, as during a blue/green rollout. They are
@@ -48,7 +48,7 @@ pub fn driver_of(unit: &Unit) -> Option<&'static str> {
 
 impl Demand {
     /// Creates the demand for replicas of `unit`, whose hash is `revision`, as part of `service`.
-    pub fn new(revision: Revision, unit: &Unit, service: &Service, indexes: Vec<u32>) -> Self {
+    pub fn new(revision: Revision, unit: &Unit, service: &Service, indexes: Vec<ReplicaIndex>) -> Self {
         Self {
             revision,
             indexes,
@@ -70,6 +70,6 @@ impl Demand {
 
     /// Creates the demand for all replicas of `service`, which must not be a daemon.
     pub fn whole(service: &Service) -> Self {
-        Self::new(service.revision(), &service.unit, service, (0..service.replicas).collect())
+        Self::new(service.revision(), &service.unit, service, ReplicaIndex::first(service.replicas).collect())
     }
 }

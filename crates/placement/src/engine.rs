@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_spec::{Amount, Name, Quota, ServiceName};
+use icefield_spec::{Amount, Name, Quota, ReplicaIndex, ServiceName};
 
 use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
 
@@ -126,7 +126,7 @@ impl Engine {
                 state.set_service(&service, demands.clone(), &self.current);
                 self.unwanted.retain(|id| id.service != service);
                 let replicas = state.world.find_service(&service).map(|id| state.world.service(id));
-                let wanted = |index: u32| replicas.is_some_and(|known| known.replica(index).is_some());
+                let wanted = |index: ReplicaIndex| replicas.is_some_and(|known| known.replica(index).is_some());
                 let left = self.current.service(service.as_str()).filter(|(index, _)| !wanted(*index));
                 self.unwanted.extend(left.map(|(index, _)| ReplicaId::new(service.clone(), index)));
             } else {
@@ -220,7 +220,8 @@ impl Engine {
     pub fn explain_service(&mut self, service: &ServiceName) -> Vec<Explanation> {
         self.with_decision(|state, _, _, _| {
             let Some(service) = state.world.find_service(service) else { return Vec::new() };
-            let indexes: Vec<u32> = state.world.service(service).replicas.iter().map(|replica| replica.index).collect();
+            let indexes: Vec<ReplicaIndex> =
+                state.world.service(service).replicas.iter().map(|replica| replica.index).collect();
             let keys = indexes.into_iter().map(|index| ReplicaKey { service, index });
             keys.filter_map(|key| explain::explain(state, key)).collect()
         })

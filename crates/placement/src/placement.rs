@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Name, Revision, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub struct Assignment {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Placement {
-    services: BTreeMap<ServiceName, BTreeMap<u32, Assignment>>,
+    services: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Assignment>>,
 }
 
 impl Placement {
@@ -32,7 +32,7 @@ impl Placement {
     }
 
     /// Returns the place of replica `index` of `service`, if it is placed.
-    pub fn at(&self, service: &ServiceName, index: u32) -> Option<&Assignment> {
+    pub fn at(&self, service: &ServiceName, index: ReplicaIndex) -> Option<&Assignment> {
         self.services.get(service)?.get(&index)
     }
 
@@ -52,7 +52,7 @@ impl Placement {
     }
 
     /// Returns the placed replicas of one service, ordered by index.
-    pub fn service(&self, name: &str) -> impl Iterator<Item = (u32, &Assignment)> {
+    pub fn service(&self, name: &str) -> impl Iterator<Item = (ReplicaIndex, &Assignment)> {
         self.services.get(name).into_iter().flatten().map(|(index, assignment)| (*index, assignment))
     }
 

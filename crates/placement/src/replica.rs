@@ -2,7 +2,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// One instance of a service: `web/3`, or `shop/web/3` if the service is in a namespace.
@@ -11,7 +11,7 @@ pub struct ReplicaId {
     /// The service.
     pub service: ServiceName,
     /// The replica's index within the service, counted from 0.
-    pub index: u32,
+    pub index: ReplicaIndex,
 }
 
 impl ReplicaId {
@@ -21,7 +21,7 @@ impl ReplicaId {
     }
 
     /// Creates the id of replica `index` of `service`.
-    pub const fn new(service: ServiceName, index: u32) -> Self {
+    pub const fn new(service: ServiceName, index: ReplicaIndex) -> Self {
         Self { service, index }
     }
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::Placement;
-use icefield_spec::{Name, Protocols, ServiceName};
+use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use crate::NodePlan;
 #[serde(deny_unknown_fields)]
 pub struct Endpoint {
     /// The replica's index.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The node that the replica runs on.
     pub node: Name,
     /// The node's address.

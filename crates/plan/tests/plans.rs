@@ -7,7 +7,7 @@ use icefield_plan::{
     Fleet, Generation, GenerationNumber, NodePlan, PlannedSystem, ReplicaChange, compile, diff, endpoints,
     endpoints_in, node_plan, units_of,
 };
-use icefield_spec::{Millis, Name, Spec, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, Spec, Timestamp};
 use proptest::prelude::*;
 
 /// Three named nodes and a pool of two; `web`, `api`, and `twin`, whose unit equals that of `api`.
@@ -48,7 +48,7 @@ fn plans(spec: &Spec, placed: &[(&str, u32, &str, Option<u16>)]) -> Vec<NodePlan
     let placement: Placement = placed
         .iter()
         .map(|(service, index, node, port)| {
-            (ReplicaId::new(name(service), *index), assignment(spec, service, node, *port))
+            (ReplicaId::new(name(service), ReplicaIndex::new(*index)), assignment(spec, service, node, *port))
         })
         .collect();
     compile(&Fleet { spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() }, &placement)
@@ -82,7 +82,7 @@ fn a_replica_without_a_unit_is_left_out() {
     let fleet = Fleet { spec: &spec, units: &BTreeMap::new(), addresses: &BTreeMap::new() };
     let node = spec.fleet_node("metal-1").expect("it is declared");
     let lost = assignment(&spec, "web", "metal-1", None);
-    let plan = node_plan(&fleet, &node, [(ReplicaId::new(name("web"), 0), &lost)]);
+    let plan = node_plan(&fleet, &node, [(ReplicaId::new(name("web"), ReplicaIndex::new(0)), &lost)]);
     assert!(plan.replicas.is_empty() && plan.units.is_empty());
 }
 
@@ -106,7 +106,7 @@ fn the_difference_names_every_kind_of_change() {
     let mut new =
         plans(&spec, &[("web", 0, "metal-1", Some(1)), ("web", 1, "metal-1", Some(3)), ("web", 2, "metal-1", Some(4))])
             .swap_remove(0);
-    let changed = new.replicas.get_mut(&ReplicaId::new(name("web"), 0)).expect("it is there");
+    let changed = new.replicas.get_mut(&ReplicaId::new(name("web"), ReplicaIndex::new(0))).expect("it is there");
     changed.revision = spec.services["api"].revision();
     new.base = None;
     new.address = "other".into();
@@ -131,8 +131,9 @@ fn the_difference_names_every_kind_of_change() {
 fn a_restart_and_other_volumes_are_differences_in_both_directions() {
     let old = plans(&shop(), &[("web", 0, "metal-1", Some(1)), ("web", 1, "metal-1", Some(2))]).swap_remove(0);
     let mut new = old.clone();
-    new.replicas.get_mut(&ReplicaId::new(name("web"), 0)).expect("it is there").restart = 1;
-    new.replicas.get_mut(&ReplicaId::new(name("web"), 1)).expect("it is there").volumes = Some(name("team"));
+    new.replicas.get_mut(&ReplicaId::new(name("web"), ReplicaIndex::new(0))).expect("it is there").restart = 1;
+    new.replicas.get_mut(&ReplicaId::new(name("web"), ReplicaIndex::new(1))).expect("it is there").volumes =
+        Some(name("team"));
     for found in [diff(&old, &new), diff(&new, &old)] {
         let changes: Vec<_> = found.replicas.iter().map(|(_, change)| *change).collect();
         assert_eq!(changes, [ReplicaChange::Restarted, ReplicaChange::Remounted]);
@@ -198,7 +199,7 @@ fn any_placement() -> impl Strategy<Value = Placement> {
         let placed = replicas.iter().zip(places).filter_map(|((service, index), place)| {
             let (node, port) = place?;
             let assignment = assignment(&spec, service, nodes[node].as_str(), Some(port));
-            Some((ReplicaId::new(name(service), *index), assignment))
+            Some((ReplicaId::new(name(service), ReplicaIndex::new(*index)), assignment))
         });
         placed.collect()
     })

@@ -8,7 +8,7 @@ use icefield_cluster::state::{BaseStep, KeyRecord, MoveEnd, SecretId, SecretStep
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::ReplicaId;
 use icefield_raft::ProposeError;
-use icefield_spec::{SecretVersion, Spec, Timestamp};
+use icefield_spec::{ReplicaIndex, SecretVersion, Spec, Timestamp};
 use icefield_vault::{KeyId, Sealed};
 use tokio::time::sleep;
 
@@ -292,7 +292,7 @@ impl Client {
                 self.write(&Command::Volume { at: Timestamp::EPOCH, step }).await;
             }
         }
-        let replica = ReplicaId::new(name("store"), 0);
+        let replica = ReplicaId::new(name("store"), ReplicaIndex::new(0));
         let step = match state.moves.get(&replica) {
             Some(one) => {
                 let folder = one.folder.clone();
@@ -300,7 +300,7 @@ impl Client {
                 VolumeStep::Abandon { replica, folder, reason, copied: false }
             }
             None => {
-                let owner = VolumeOwner { service: replica.service, index: Some(0) };
+                let owner = VolumeOwner { service: replica.service, index: Some(ReplicaIndex::new(0)) };
                 VolumeStep::Move { owner, node: node_name(self.rng.below(self.nodes)) }
             }
         };

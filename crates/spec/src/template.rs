@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::nesting::check_nesting;
 pub use self::reference::{Reference, references};
 use self::values::values;
-use crate::{Name, ReplicaContext, ServiceRef, Unit};
+use crate::{Name, ReplicaContext, ReplicaIndex, ServiceRef, Unit};
 
 /// A mistake in a template. It never contains data that the template was rendered with.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub struct TemplateData {
     /// The texts by name: `cluster`, `service`, …
     pub texts: BTreeMap<String, String>,
     /// The replica's index.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The replica's ports.
     pub ports: BTreeMap<Name, u16>,
     /// The paths of the replica's volumes.
@@ -91,7 +91,7 @@ impl TemplateData {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// The replica's index.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The node that it runs on.
     pub node: Name,
     /// The node's address.

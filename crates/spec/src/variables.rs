@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use crate::{ConfigFile, FileContent, Name, Revision, Run, ServiceName, ServiceRef, Unit};
+use crate::{ConfigFile, FileContent, Name, ReplicaIndex, Revision, Run, ServiceName, ServiceRef, Unit};
 
 /// The facts that a replica's variables are computed from.
 #[derive(Debug, Clone)]
@@ -12,7 +12,7 @@ pub struct ReplicaContext<'a> {
     /// The services that the unit uses and that have another name than the unit says.
     pub uses: &'a BTreeMap<ServiceRef, ServiceName>,
     /// The replica's index.
-    pub index: u32,
+    pub index: ReplicaIndex,
     /// The node that the replica runs on.
     pub node: &'a Name,
     /// The address that the replica should listen on, and that others connect to.
@@ -266,7 +266,7 @@ mod tests {
             cluster: &service,
             service: &service.clone().into(),
             uses: &BTreeMap::new(),
-            index: 3,
+            index: ReplicaIndex::new(3),
             node: &service,
             address: "10.0.0.1",
             revision: &revision,

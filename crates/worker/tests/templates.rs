@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use icefield_spec::template::TemplateData;
-use icefield_spec::{Name, Spec};
+use icefield_spec::{Name, ReplicaIndex, Spec};
 use icefield_worker::{Failure, Limits, TemplateWorker, run_worker, template_worker_main};
 use libtest_mimic::{Arguments, Trial};
 use serde_json::json;
@@ -54,7 +54,7 @@ fn worker() -> TemplateWorker {
 
 fn data() -> TemplateData {
     let secret = (Name::new("key").unwrap(), "hunter2".to_owned());
-    TemplateData { index: 3, secrets: BTreeMap::from([secret]), ..TemplateData::default() }
+    TemplateData { index: ReplicaIndex::new(3), secrets: BTreeMap::from([secret]), ..TemplateData::default() }
 }
 
 fn failure(templates: &[&str]) -> (usize, String) {

@@ -9,7 +9,7 @@ use axum::routing::{delete, get};
 use icefield_api::{ErrorBody, ErrorCode, PastGeneration, VolumeSize};
 use icefield_archive::size_of;
 use icefield_plan::{ReplicaId, VolumeFolder};
-use icefield_spec::{Bytes, Name, ServiceName};
+use icefield_spec::{Bytes, Name, ReplicaIndex, ServiceName};
 use rustix::fs::statvfs;
 use serde::Deserialize;
 
@@ -73,7 +73,7 @@ struct VolumeQuery {
 /// Removes the volumes of a replica that is no longer on this node.
 async fn remove_volumes(
     State(home): State<Home>,
-    Path((service, index)): Path<(String, u32)>,
+    Path((service, index)): Path<(String, ReplicaIndex)>,
     Query(query): Query<VolumeQuery>,
 ) -> Response {
     remove(home, &service, index, false, query).await
@@ -85,10 +85,10 @@ async fn remove_job_volumes(
     Path(job): Path<String>,
     Query(query): Query<VolumeQuery>,
 ) -> Response {
-    remove(home, &job, 0, true, query).await
+    remove(home, &job, ReplicaIndex::new(0), true, query).await
 }
 
-async fn remove(home: Home, service: &str, index: u32, once: bool, query: VolumeQuery) -> Response {
+async fn remove(home: Home, service: &str, index: ReplicaIndex, once: bool, query: VolumeQuery) -> Response {
     let Ok(service) = ServiceName::from_file_name(service) else {
         return error_response(ErrorCode::Invalid, "volumes are named like /v1/volumes/db/0 or /v1/volumes/shop.db/0");
     };

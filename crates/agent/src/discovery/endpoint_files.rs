@@ -117,7 +117,7 @@ impl EndpointFiles {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Name;
+    use icefield_spec::{Name, ReplicaIndex};
 
     use super::*;
 
@@ -140,7 +140,7 @@ mod tests {
 
         let (node, http) = (Name::new("n1").unwrap(), Name::new("http").unwrap());
         let endpoint = Endpoint {
-            index: 0,
+            index: ReplicaIndex::new(0),
             node,
             address: "10.0.0.1".into(),
             ports: BTreeMap::from([(http, 80)]),

@@ -131,13 +131,13 @@ fn names(endpoints: &[Endpoint]) -> impl Iterator<Item = &str> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use icefield_spec::Name;
+    use icefield_spec::{Name, ReplicaIndex};
 
     use super::*;
 
     fn endpoint(address: &str) -> Endpoint {
         Endpoint {
-            index: 0,
+            index: ReplicaIndex::new(0),
             node: Name::new("n1").unwrap(),
             address: address.into(),
             ports: BTreeMap::new(),

@@ -162,6 +162,7 @@ mod tests {
 
     use icefield_api::SCHEMA;
     use icefield_pki::LocalToken;
+    use icefield_spec::ReplicaIndex;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -185,7 +186,10 @@ mod tests {
             cluster: Some(name("shop")),
             mark: EndpointMark { epoch: 1, index: 1 },
             whole,
-            services: services.iter().map(|(text, count)| (name(text), (0..*count).map(endpoint).collect())).collect(),
+            services: services
+                .iter()
+                .map(|(text, count)| (name(text), ReplicaIndex::first(*count).map(endpoint).collect()))
+                .collect(),
             gone: gone.iter().map(|text| name(text)).collect::<BTreeSet<_>>(),
         }
     }

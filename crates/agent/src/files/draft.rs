@@ -152,7 +152,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
-    use icefield_spec::{Bytes, ConfigFile, Cpu, FileMode, Run, template};
+    use icefield_spec::{Bytes, ConfigFile, Cpu, FileMode, ReplicaIndex, Run, template};
 
     use super::*;
     use crate::data::Access;
@@ -176,7 +176,7 @@ mod tests {
             cluster: &service,
             service: &service.clone().into(),
             uses: &BTreeMap::new(),
-            index: 3,
+            index: ReplicaIndex::new(3),
             node: &service,
             address: "10.0.0.1",
             revision: &revision,
@@ -187,7 +187,12 @@ mod tests {
             files: folder.to_str().unwrap(),
             credentials: None,
         };
-        let peer = Peer { index: 0, node: name("n1"), address: "10.0.0.2".into(), ports: [(name("http"), 80)].into() };
+        let peer = Peer {
+            index: ReplicaIndex::new(0),
+            node: name("n1"),
+            address: "10.0.0.2".into(),
+            ports: [(name("http"), 80)].into(),
+        };
         let secrets = BTreeMap::from([(name("key"), SecretValue::from(secret.to_vec()))]);
         let data = FileData { secrets: &secrets, endpoints: BTreeMap::from([(name("api"), vec![peer])]) };
         let drafts = draft(unit, &context, &data).map_err(|error| error.message)?;

@@ -35,7 +35,7 @@ impl ReloadSchedule {
 
     /// Schedules the restart of a replica.
     pub(crate) fn schedule_restart(&mut self, id: &ReplicaId, now: Moment, timings: &Timings) {
-        let wait = timings.restart_stagger.saturating_mul(id.index).min(Self::LONGEST);
+        let wait = timings.restart_stagger.saturating_mul(id.index.get()).min(Self::LONGEST);
         self.restarts.entry(id.clone()).or_insert(now + wait);
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use icefield_agent::{AgentError, Shutdown};
 use icefield_api::{Endpoints, ReplicaState};
 use icefield_plan::Endpoint;
-use icefield_spec::Port;
+use icefield_spec::{Port, ReplicaIndex};
 
 use crate::fixture::{Fixture, exec, free_port, name, runs, sh, until};
 use crate::runner::tests;
@@ -118,8 +118,13 @@ async fn endpoints_are_told_before_the_start_and_after() {
     let log = std::fs::read_to_string(fixture.replica_path("web/0", "log")).unwrap();
     assert_eq!(log, "[]\n");
     let ports = BTreeMap::from([(name("http"), 8080)]);
-    let endpoint =
-        Endpoint { index: 2, node: name("n2"), address: "10.0.0.2".into(), ports, protocols: BTreeMap::new() };
+    let endpoint = Endpoint {
+        index: ReplicaIndex::new(2),
+        node: name("n2"),
+        address: "10.0.0.2".into(),
+        ports,
+        protocols: BTreeMap::new(),
+    };
     let endpoints = Endpoints::new(vec![endpoint.clone()]);
     fixture.cluster.set_endpoints(&name("api"), endpoints.clone());
     fixture.cluster.heartbeat(|beat| beat.endpoints.get("api") == Some(&Some(endpoints.revision))).await;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use icefield_api::NodeState;
 use icefield_client::{ClientError, LogRequest};
 use icefield_pki::{Bundle, ExpectedPeer, client_config};
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpSocket, TcpStream};
@@ -86,7 +86,7 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
         client.note(&format!("{number}: {}", "a note that makes events large ".repeat(16))).await?;
     }
     let began = Instant::now();
-    while client.logs(&web, 0, &LogRequest::default()).await.is_err() {
+    while client.logs(&web, ReplicaIndex::new(0), &LogRequest::default()).await.is_err() {
         if began.elapsed() > Duration::from_secs(30) {
             return Err("the service has no log".into());
         }
@@ -173,7 +173,11 @@ fn start_clients(
                 let client = secured.client().retry_for(Duration::ZERO);
                 let web = web.clone();
                 async move {
-                    drop(client.logs(&web, 0, &LogRequest { tail: Some(1), ..LogRequest::default() }).await?);
+                    drop(
+                        client
+                            .logs(&web, ReplicaIndex::new(0), &LogRequest { tail: Some(1), ..LogRequest::default() })
+                            .await?,
+                    );
                     Ok::<_, ClientError>(())
                 }
             })

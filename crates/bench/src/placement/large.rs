@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
 use icefield_placement::{Acceptance, Demand};
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, ServiceName};
 use serde::Serialize;
 
 use super::checker::Violations;
@@ -198,8 +198,8 @@ fn scale_services(engine: &mut TimedEngine, random: &mut Random, count: u32) -> 
         let name = random.one_of(&names);
         let Some(before) = engine.fleet.services.get(name).cloned() else { continue };
         let more = |demand: &Demand| {
-            let end = demand.indexes.last().map_or(0, |last| last + 1) + STEP;
-            Demand { indexes: (0..end).collect(), ..demand.clone() }
+            let end = demand.indexes.last().map_or(0, |last| last.get() + 1) + STEP;
+            Demand { indexes: ReplicaIndex::first(end).collect(), ..demand.clone() }
         };
         for demands in [before.iter().map(more).collect(), before] {
             engine.set_service(name, demands);

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use icefield_placement::{
     Assignment, Balance, Change, ChangeKind, Demand, Distances, Engine, Host, Moves, Objective, ReplicaId, Weight,
 };
-use icefield_spec::{Affinity, Amount, Bytes, Cpu, Layout, Name, Revision, Rules, ServiceName, Spread};
+use icefield_spec::{Affinity, Amount, Bytes, Cpu, Layout, Name, ReplicaIndex, Revision, Rules, ServiceName, Spread};
 
 use super::instance::Instance;
 
@@ -28,7 +28,7 @@ pub(super) fn engine(instance: &Instance, initial: &[u32]) -> Engine {
     let indexes = instance.processes.iter().zip(initial).zip(indexes(instance));
     for ((process, machine), index) in indexes {
         let number = process.service as usize;
-        let id = ReplicaId::new(service(number), index);
+        let id = ReplicaId::new(service(number), ReplicaIndex::new(index));
         let assignment = Assignment { node: node(*machine as usize), revision: revision(), ports: Default::default() };
         engine.set_replica(id, Some(assignment));
         demands[number].push(demand(instance, process, index));
@@ -48,7 +48,7 @@ pub(super) fn assignment(instance: &Instance, initial: &[u32], changes: &[Change
     for change in changes {
         let ChangeKind::Move { to, .. } = &change.kind else { return None };
         let number = |name: &str| name[1..].parse::<u32>().ok();
-        let process = numbers.get(&(number(change.replica.service.as_str())?, change.replica.index))?;
+        let process = numbers.get(&(number(change.replica.service.as_str())?, change.replica.index.get()))?;
         assignment[*process] = number(to.node.as_str())?;
     }
     Some(assignment)
@@ -73,7 +73,7 @@ fn demand(instance: &Instance, process: &super::instance::Process, index: u32) -
     let amounts = process.requirement.iter().enumerate();
     Demand {
         revision: revision(),
-        indexes: vec![index],
+        indexes: vec![ReplicaIndex::new(index)],
         cpu: Cpu::default(),
         memory: Bytes::default(),
         resources: amounts

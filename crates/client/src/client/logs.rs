@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use icefield_api::operations::{GetLogs, ListEndedLogs};
 use icefield_api::{EndedLogs, ErrorCode, LogEntry, TIMED_LOG};
-use icefield_spec::{Name, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 use reqwest::header::CONTENT_TYPE;
 
 use super::{Client, ClientError};
@@ -62,7 +62,7 @@ impl Client {
     pub async fn logs(
         &self,
         service: &ServiceName,
-        index: u32,
+        index: ReplicaIndex,
         request: &LogRequest,
     ) -> Result<LogStream, ClientError> {
         let LogRequest { tail, follow, since, until, grep, node } = request;
@@ -207,9 +207,12 @@ mod tests {
             }
         });
         let (client, web) = (Client::new([url]), "web".parse().unwrap());
-        let log = client.logs(&web, 0, &LogRequest::default()).await.unwrap();
+        let log = client.logs(&web, ReplicaIndex::new(0), &LogRequest::default()).await.unwrap();
         assert_eq!(read(log).await[0].0, [(None, "1 line".to_owned())]);
         let filtered = LogRequest { grep: Some("x".into()), ..LogRequest::default() };
-        assert!(client.logs(&web, 0, &filtered).await.is_err(), "the whole log is not what was asked for");
+        assert!(
+            client.logs(&web, ReplicaIndex::new(0), &filtered).await.is_err(),
+            "the whole log is not what was asked for"
+        );
     }
 }

@@ -8,7 +8,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use icefield_api::operations::OpenSession;
 use icefield_api::{SessionEnd, SessionRequest, WindowSize};
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 use reqwest::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
@@ -41,7 +41,7 @@ impl Client {
     pub async fn session(
         &self,
         service: &ServiceName,
-        index: u32,
+        index: ReplicaIndex,
         request: &SessionRequest,
     ) -> Result<Session, ClientError> {
         let call = self.prepare(OpenSession, [service, &index], request)?.timeout(None).with_stream();

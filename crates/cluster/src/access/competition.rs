@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::Unplaced;
-use icefield_spec::{Affinity, Port, Problems, Quota, Service, ServiceName, Spec, Volume};
+use icefield_spec::{Affinity, Port, Problems, Quota, ReplicaIndex, Service, ServiceName, Spec, Volume};
 use proptest::prelude::*;
 
 use super::check_overreach;
@@ -81,7 +81,7 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
         };
         let placed = sample.state.placed.placement().service(service.as_str());
         let old = placed.filter(|(_, assignment)| assignment.revision != record.target).map(|(index, _)| index);
-        let indexes: Vec<u32> = old.filter(|index| !record.rollout.advanced.contains(index)).collect();
+        let indexes: Vec<ReplicaIndex> = old.filter(|index| !record.rollout.advanced.contains(index)).collect();
         let step = if indexes.is_empty() { RolloutStep::Finish } else { RolloutStep::Advance { indexes } };
         sample.done(Command::Rollout { at: time(1), service, to: record.target, seen: None, step });
     }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::{Assignment, Demand};
-use icefield_spec::{Amount, Bytes, Name, Revision, Service, ServiceName, Spec, Unit};
+use icefield_spec::{Amount, Bytes, Name, ReplicaIndex, Revision, Service, ServiceName, Spec, Unit};
 
 use super::desired_replicas::DesiredReplicas;
 use super::objective::machines;
@@ -36,18 +36,20 @@ impl Demands {
         record: &ServiceRecord,
     ) -> Vec<Demand> {
         let ties = wanted.nodes(name).or_else(|| state.ties.service(name.as_str()));
-        let mut alike: BTreeMap<(bool, Revision), Vec<u32>> = BTreeMap::from([((false, record.target), Vec::new())]);
+        let mut alike: BTreeMap<(bool, Revision), Vec<ReplicaIndex>> =
+            BTreeMap::from([((false, record.target), Vec::new())]);
         if record.rollout.is_over() {
             alike.insert((false, record.target), wanted.all(name, service, record));
         } else if !record.is_held_back() {
-            let current: BTreeMap<u32, &Assignment> = state.placed.placement().service(name.as_str()).collect();
+            let current: BTreeMap<ReplicaIndex, &Assignment> =
+                state.placed.placement().service(name.as_str()).collect();
             for index in wanted.all(name, service, record) {
                 let has = current.get(&index).map(|assignment| assignment.revision);
                 let is_beside = record.rollout.is_beside(index);
                 alike.entry((is_beside, record.wanted(index, has))).or_default().push(index);
             }
         }
-        let demand = |((beside, revision), indexes): ((bool, Revision), Vec<u32>)| {
+        let demand = |((beside, revision), indexes): ((bool, Revision), Vec<ReplicaIndex>)| {
             let unit = &record.units.get(&revision)?.unit;
             Some(Demand { beside, ..self.demand(revision, unit, service, indexes, ties) })
         };
@@ -60,8 +62,8 @@ impl Demands {
         revision: Revision,
         unit: &Unit,
         service: &Service,
-        indexes: Vec<u32>,
-        ties: Option<&BTreeMap<u32, Name>>,
+        indexes: Vec<ReplicaIndex>,
+        ties: Option<&BTreeMap<ReplicaIndex, Name>>,
     ) -> Demand {
         let mut demand = Demand::new(revision, unit, service, indexes);
         if let Some(ties) = ties {

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::{Engine, driver_of};
-use icefield_spec::{Name, Service, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, Service, ServiceName};
 
 use super::host::{UnjoinedNodes, host};
 use crate::State;
@@ -20,9 +20,9 @@ pub(crate) struct DesiredReplicas {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Daemon {
     /// The node of each replica.
-    nodes: BTreeMap<u32, Name>,
+    nodes: BTreeMap<ReplicaIndex, Name>,
     /// The replicas on lost nodes.
-    lost: BTreeSet<u32>,
+    lost: BTreeSet<ReplicaIndex>,
 }
 
 impl DesiredReplicas {
@@ -48,7 +48,7 @@ impl DesiredReplicas {
     }
 
     /// Sets the nodes of a daemon's replicas.
-    pub(super) fn set(&mut self, state: &State, name: &ServiceName, nodes: BTreeMap<u32, Name>) {
+    pub(super) fn set(&mut self, state: &State, name: &ServiceName, nodes: BTreeMap<ReplicaIndex, Name>) {
         let is_lost = |node: &Name| state.nodes.get(node).is_some_and(|record| record.lost);
         let lost = nodes.iter().filter(|(_, node)| is_lost(node)).map(|(index, _)| *index).collect();
         self.daemons.insert(name.clone(), Daemon { nodes, lost });
@@ -60,12 +60,12 @@ impl DesiredReplicas {
     }
 
     /// Returns the node of each replica of a daemon; `None` for any other service.
-    pub(super) fn nodes(&self, name: &ServiceName) -> Option<&BTreeMap<u32, Name>> {
+    pub(super) fn nodes(&self, name: &ServiceName) -> Option<&BTreeMap<ReplicaIndex, Name>> {
         self.daemons.get(name).map(|daemon| &daemon.nodes)
     }
 
     /// Returns the indexes of the service's own replicas in rising order, without those on lost nodes.
-    pub(crate) fn own(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<u32> {
+    pub(crate) fn own(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<ReplicaIndex> {
         if !service.daemon {
             return record.own(service.replicas);
         }
@@ -75,7 +75,7 @@ impl DesiredReplicas {
 
     /// Returns the indexes of all replicas that may be placed, in rising order: the service's own, additional ones, and
     /// those on lost nodes.
-    pub(crate) fn all(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<u32> {
+    pub(crate) fn all(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<ReplicaIndex> {
         let mut all = self.own(name, service, record);
         let own = all.len();
         all.extend(record.rollout.beside());
@@ -91,11 +91,16 @@ impl DesiredReplicas {
 /// daemon.
 ///
 /// A replica with volumes gets the index that it had on its node before, because its folders are there.
-pub(super) fn nodes_of(engine: &Engine, state: &State, name: &ServiceName, service: &Service) -> BTreeMap<u32, Name> {
+pub(super) fn nodes_of(
+    engine: &Engine,
+    state: &State,
+    name: &ServiceName,
+    service: &Service,
+) -> BTreeMap<ReplicaIndex, Name> {
     let nodes = engine.daemon_ties(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
     let Some(tied) = state.ties.service(name.as_str()) else { return nodes };
-    let before: BTreeMap<&Name, u32> = tied.iter().map(|(index, node)| (node, *index)).collect();
-    let mut taken: BTreeSet<u32> = tied.keys().copied().collect();
+    let before: BTreeMap<&Name, ReplicaIndex> = tied.iter().map(|(index, node)| (node, *index)).collect();
+    let mut taken: BTreeSet<ReplicaIndex> = tied.keys().copied().collect();
     let mut settled = BTreeMap::new();
     let mut further = Vec::new();
     for (index, node) in nodes {
@@ -109,7 +114,7 @@ pub(super) fn nodes_of(engine: &Engine, state: &State, name: &ServiceName, servi
             None => further.push(node),
         }
     }
-    let mut free = (0..).filter(|index| !taken.contains(index));
+    let mut free = ReplicaIndex::all().filter(|index| !taken.contains(index));
     settled.extend(further.into_iter().zip(&mut free).map(|(node, index)| (index, node)));
     settled
 }
@@ -154,7 +159,11 @@ mod tests {
     /// Returns the indexes of the daemon's own replicas.
     fn own(sample: &Sample) -> Vec<u32> {
         let log = &sample.state.spec.as_ref().unwrap().services["log"];
-        DesiredReplicas::new(&sample.state).own(&name("log"), log, &sample.state.services["log"])
+        DesiredReplicas::new(&sample.state)
+            .own(&name("log"), log, &sample.state.services["log"])
+            .into_iter()
+            .map(ReplicaIndex::get)
+            .collect()
     }
 
     fn lease(sample: &mut Sample, node: &str, lost: bool) {

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Acceptance, Change, Engine, Host, Solution};
-use icefield_spec::{FleetNode, Name, PortRange, ServiceName, Spec};
+use icefield_spec::{FleetNode, Name, PortRange, ReplicaIndex, ServiceName, Spec};
 
 use super::demands::Demands;
 use super::desired_replicas::{DesiredReplicas, nodes_of};
@@ -46,7 +46,7 @@ struct NodeInputs {
 #[derive(Debug)]
 struct ServiceInputs {
     record: ServiceRecord,
-    ties: BTreeMap<u32, Name>,
+    ties: BTreeMap<ReplicaIndex, Name>,
 }
 
 /// The services whose replicas were placed, moved or removed.

@@ -1,5 +1,5 @@
 use icefield_placement::{Demand, ReplicaId};
-use icefield_spec::{Job, Name, Revision, ServiceName};
+use icefield_spec::{Job, Name, ReplicaIndex, Revision, ServiceName};
 
 use super::demands::Demands;
 use crate::State;
@@ -9,7 +9,7 @@ use crate::State;
 pub(super) struct JobInputs {
     revision: Revision,
     /// The open attempt, and the node that it is on or must run on.
-    attempt: Option<(u32, Option<Name>)>,
+    attempt: Option<(ReplicaIndex, Option<Name>)>,
 }
 
 impl JobInputs {

@@ -1,5 +1,5 @@
 use icefield_placement::{ChangeKind, Engine, Host, Placement, Solution, driver_of};
-use icefield_spec::ResolvedSpec;
+use icefield_spec::{ReplicaIndex, ResolvedSpec};
 
 use super::demands::Demands;
 use super::desired_replicas::DesiredReplicas;
@@ -27,13 +27,14 @@ pub fn place_offline(spec: &ResolvedSpec) -> (Solution, Placement) {
         }
         let indexes = match wanted.nodes(name) {
             Some(nodes) => nodes.keys().copied().collect(),
-            None => (0..service.replicas).collect(),
+            None => ReplicaIndex::first(service.replicas).collect(),
         };
         let demand = demands.demand(service.revision(), &service.unit, service, indexes, wanted.nodes(name));
         engine.set_service(name.clone(), vec![demand]);
     }
     for (name, job) in &spec.jobs {
-        let demand = demands.demand(job.revision(), &job.attempt_unit(), &job.as_service(), vec![0], None);
+        let demand =
+            demands.demand(job.revision(), &job.attempt_unit(), &job.as_service(), vec![ReplicaIndex::new(0)], None);
         engine.set_service(name.clone(), vec![demand]);
     }
     let solution = engine.solve();

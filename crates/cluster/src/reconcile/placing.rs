@@ -46,6 +46,7 @@ pub(crate) fn engine(state: &State, joining: UnjoinedNodes) -> Engine {
 mod tests {
     use icefield_api::NodeAction;
     use icefield_placement::{ChangeKind, Solution};
+    use icefield_spec::ReplicaIndex;
 
     use super::*;
     use crate::Command;
@@ -89,7 +90,7 @@ mod tests {
         sample.step("a", RolloutStep::Finish);
         sample.apply(&spec(&["n1"], &[("web", "b", 2)]));
         assert_eq!(solution(&sample), Solution::default());
-        sample.step("b", RolloutStep::Advance { indexes: vec![1] });
+        sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         let changes = solution(&sample).changes;
         assert_eq!(changes.len(), 1);
         assert_eq!(changes[0].replica, replica("web/1"));

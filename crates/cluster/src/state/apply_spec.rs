@@ -174,7 +174,7 @@ mod tests {
 
     use icefield_api::RolloutState;
     use icefield_placement::{Assignment, Change, ChangeKind};
-    use icefield_spec::{Spec, Update};
+    use icefield_spec::{ReplicaIndex, Spec, Update};
 
     use crate::state::sample::{Sample, name, replica, revision, spec, time};
     use crate::state::{Applied, Command, NAMED, RolloutStep, SpecRefusal};
@@ -219,7 +219,7 @@ mod tests {
         let sample = Sample::with(&NODES, &web("a", 2));
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.from, None);
-        assert_eq!(record.wanted(1, None), revision("a"));
+        assert_eq!(record.wanted(ReplicaIndex::new(1), None), revision("a"));
         assert_eq!(record.good, None);
     }
 
@@ -233,24 +233,24 @@ mod tests {
         };
         let mut sample = settled();
         sample.apply(&with_surge("b", 2));
-        sample.step("b", RolloutStep::Add { indexes: vec![2], hidden: false });
+        sample.step("b", RolloutStep::Add { indexes: vec![ReplicaIndex::new(2)], hidden: false });
         sample.place("web/2", "n1");
-        sample.step("b", RolloutStep::Advance { indexes: vec![0, 1] });
+        sample.step("b", RolloutStep::Advance { indexes: [0, 1].map(ReplicaIndex::new).into() });
         sample.step("b", RolloutStep::Finish);
         sample.apply(&with_surge("b", 3));
-        assert_eq!(sample.state.services["web"].own(3), [0, 1, 3]);
+        assert_eq!(sample.state.services["web"].own(3), [0, 1, 3].map(ReplicaIndex::new));
     }
 
     #[test]
     fn what_was_to_be_replaced_and_was_not_yet_is_decided_anew() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
-        sample.step("b", RolloutStep::Advance { indexes: vec![0, 1] });
+        sample.step("b", RolloutStep::Advance { indexes: [0, 1].map(ReplicaIndex::new).into() });
         let to = Assignment { node: name("n1"), revision: revision("b"), ports: BTreeMap::new() };
         let change = Change { replica: replica("web/0"), kind: ChangeKind::Replace { to }, reason: String::new() };
         sample.done(Command::Place { at: time(9), seen: sample.state.version, changes: vec![change] });
         sample.apply(&web("b", 3));
-        assert_eq!(sample.state.services["web"].rollout.advanced, BTreeSet::from([0, 2]));
+        assert_eq!(sample.state.services["web"].rollout.advanced, BTreeSet::from([0, 2].map(ReplicaIndex::new)));
     }
 
     #[test]
@@ -258,14 +258,18 @@ mod tests {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         let record = &sample.state.services["web"];
-        assert_eq!(record.wanted(0, Some(revision("a"))), revision("a"));
-        assert_eq!(record.wanted(0, None), revision("b"), "what is nowhere starts as the new revision");
+        assert_eq!(record.wanted(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
+        assert_eq!(
+            record.wanted(ReplicaIndex::new(0), None),
+            revision("b"),
+            "what is nowhere starts as the new revision"
+        );
         assert_eq!(
             record.units.keys().copied().collect::<BTreeSet<_>>(),
             BTreeSet::from([revision("a"), revision("b")])
         );
-        sample.step("b", RolloutStep::Advance { indexes: vec![0] });
-        assert_eq!(sample.state.services["web"].wanted(0, Some(revision("a"))), revision("b"));
+        sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
+        assert_eq!(sample.state.services["web"].wanted(ReplicaIndex::new(0), Some(revision("a"))), revision("b"));
     }
 
     #[test]
@@ -278,7 +282,7 @@ mod tests {
         sample.apply(&next);
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.state, RolloutState::Done);
-        assert_eq!(record.wanted(4, None), revision("a"));
+        assert_eq!(record.wanted(ReplicaIndex::new(4), None), revision("a"));
     }
 
     #[test]
@@ -287,16 +291,16 @@ mod tests {
         sample.apply(&web("b", 2));
         sample.apply(&web("b", 4));
         let record = &sample.state.services["web"];
-        assert_eq!(record.rollout.advanced, BTreeSet::from([2, 3]));
+        assert_eq!(record.rollout.advanced, BTreeSet::from([2, 3].map(ReplicaIndex::new)));
         sample.apply(&web("b", 3));
-        assert_eq!(sample.state.services["web"].rollout.advanced, BTreeSet::from([2]));
+        assert_eq!(sample.state.services["web"].rollout.advanced, BTreeSet::from([2].map(ReplicaIndex::new)));
     }
 
     #[test]
     fn another_spec_during_a_rollout_starts_one_from_the_good_revision() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
-        sample.step("b", RolloutStep::Advance { indexes: vec![0] });
+        sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         sample.apply(&web("c", 2));
         let rollout = &sample.state.services["web"].rollout;
         assert_eq!((rollout.from, rollout.to), (Some(revision("a")), revision("c")));

@@ -1,6 +1,6 @@
 use icefield_api::{AuditFacts, Capacity, EventKind, NodeAction, RolloutAction, StateVersion, SystemEntry, Trouble};
 use icefield_placement::{Change, ReplicaId};
-use icefield_spec::{Name, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::expected::{ExpectedState, Outdated};
@@ -219,19 +219,19 @@ pub enum RolloutStep {
     /// Gives replicas the new revision.
     Advance {
         /// Their indexes.
-        indexes: Vec<u32>,
+        indexes: Vec<ReplicaIndex>,
     },
     /// Starts additional replicas at the new revision.
     Add {
         /// Their indexes.
-        indexes: Vec<u32>,
+        indexes: Vec<ReplicaIndex>,
         /// True if discovery must not list them yet.
         hidden: bool,
     },
     /// Ends additional replicas that are no longer needed.
     Drop {
         /// Their indexes.
-        indexes: Vec<u32>,
+        indexes: Vec<ReplicaIndex>,
     },
     /// Holds the rollout, because its trial succeeded.
     Hold,

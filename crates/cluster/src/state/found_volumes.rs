@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use icefield_api::VolumeOwner;
 use icefield_placement::ReplicaId;
 use icefield_plan::VolumeFolder;
-use icefield_spec::{Name, Service, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Service, ServiceName, Timestamp};
 
 use super::State;
 use super::event::{EventBatch, EventDetails, VolumeEvent};
@@ -34,7 +34,7 @@ impl State {
         let mut owners = BTreeSet::new();
         found.retain(|found| owners.insert(found.owner.clone()));
         for FoundVolumes { owner, former, node, namespace, folder, .. } in found {
-            let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0));
+            let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)));
             self.ties.tie(&replica, &node);
             self.left.forget(&former, &node, namespace.as_ref());
             self.give_volumes(&replica, namespace, folder);

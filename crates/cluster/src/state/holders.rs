@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::{Assignment, ReplicaId};
-use icefield_spec::{Name, Revision, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, PlacementEvent};
@@ -28,7 +28,7 @@ impl Holders {
 
     /// Returns the holders of one service's or job's replicas.
     pub fn of_service(&self, name: &ServiceName) -> impl Iterator<Item = (&ReplicaId, &Name)> {
-        self.0.range(ReplicaId::new(name.clone(), 0)..=ReplicaId::new(name.clone(), u32::MAX))
+        self.0.range(ReplicaId::new(name.clone(), ReplicaIndex::MIN)..=ReplicaId::new(name.clone(), ReplicaIndex::MAX))
     }
 
     /// Forgets the holder of `replica`, which certainly runs nowhere.

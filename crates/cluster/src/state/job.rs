@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use icefield_api::{AttemptOutcome, RunOutcome, StateVersion};
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::PlannedUnit;
-use icefield_spec::{Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
 
 use super::event::{EventDetails, JobEvent};
 use super::{Effect, JobRecord, JobRefusal, JobStep, Refusal, State, Unknown};
@@ -52,7 +52,7 @@ impl State {
                 if self.placed.has_service(name.as_str()) {
                     return Err(JobRefusal::StillPlaced { job: name.clone() }.into());
                 }
-                record.attempt(self.attempts, at);
+                record.attempt(ReplicaIndex::new(self.attempts), at);
                 self.attempts += 1;
                 Ok(Effect::Basis)
             }
@@ -221,7 +221,7 @@ mod tests {
 
     use icefield_api::{AttemptOutcome, RunCause};
     use icefield_placement::{Assignment, Change, ChangeKind};
-    use icefield_spec::Job;
+    use icefield_spec::{Job, ReplicaIndex};
 
     use super::*;
     use crate::Command;
@@ -243,7 +243,13 @@ mod tests {
     }
 
     fn ended(index: u32, succeeded: bool) -> Command {
-        step(JobStep::Ended { index, succeeded, exit_code: Some(0), took: None, message: None })
+        step(JobStep::Ended {
+            index: ReplicaIndex::new(index),
+            succeeded,
+            exit_code: Some(0),
+            took: None,
+            message: None,
+        })
     }
 
     fn put(sample: &mut Sample, text: &str, node: &str) -> Applied {

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::{JobAttempt, JobRun, RunCause, RunOutcome};
 use icefield_plan::PlannedUnit;
-use icefield_spec::{Job, Name, Revision, ServiceName, Timestamp};
+use icefield_spec::{Job, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The number of ended runs that are kept.
@@ -102,7 +102,7 @@ impl JobRecord {
     }
 
     /// Begins an attempt of the run under way.
-    pub(super) fn attempt(&mut self, index: u32, at: Timestamp) {
+    pub(super) fn attempt(&mut self, index: ReplicaIndex, at: Timestamp) {
         let Some(run) = &mut self.run else { return };
         run.started.get_or_insert(at);
         run.attempts.push(JobAttempt {
@@ -134,7 +134,7 @@ impl JobRecord {
     }
 
     /// Returns the node that attempt `index` is or was on; `None` if that is not known any more.
-    pub fn node_of(&self, index: u32) -> Option<&Name> {
+    pub fn node_of(&self, index: ReplicaIndex) -> Option<&Name> {
         let runs = self.history.iter().chain(&self.run);
         let mut attempts = runs.flat_map(|run| &run.attempts);
         attempts.find(|attempt| attempt.index == index)?.node.as_ref()

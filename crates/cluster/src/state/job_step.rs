@@ -1,5 +1,5 @@
 use icefield_api::RunCause;
-use icefield_spec::{Millis, Revision, Timestamp};
+use icefield_spec::{Millis, ReplicaIndex, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A step of a job.
@@ -32,7 +32,7 @@ pub enum JobStep {
     /// Records the end of an attempt, as its node has reported it.
     Ended {
         /// The attempt.
-        index: u32,
+        index: ReplicaIndex,
         /// True if it succeeded.
         succeeded: bool,
         /// The exit code, if it had one.

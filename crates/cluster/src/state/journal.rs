@@ -47,6 +47,8 @@ impl PartialEq for Journal {
 
 #[cfg(test)]
 mod tests {
+    use icefield_spec::ReplicaIndex;
+
     use super::*;
     use crate::state::sample::{name, replica, version};
 
@@ -72,7 +74,7 @@ mod tests {
         let mut journal = Journal::default();
         for number in 1..=3 {
             for index in 0..5_000 {
-                journal.add(version(number), ReplicaId::new(name("web"), index));
+                journal.add(version(number), ReplicaId::new(name("web"), ReplicaIndex::new(index)));
             }
         }
         assert_eq!(since(&journal, 0), None, "half of that is not known any more");

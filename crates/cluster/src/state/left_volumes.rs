@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use icefield_api::{LeftReason, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::VolumeFolder;
-use icefield_spec::{Name, NamedVolume, ServiceName, Spec, Timestamp};
+use icefield_spec::{Name, NamedVolume, ReplicaIndex, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -27,7 +27,7 @@ pub struct LeftVolumes(BTreeMap<ServiceName, Vec<LeftVolume>>);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftVolume {
     /// The index of the replica; `None` for a job.
-    pub index: Option<u32>,
+    pub index: Option<ReplicaIndex>,
     /// The namespace of the volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
@@ -230,7 +230,7 @@ mod tests {
     }
 
     fn left_volume(reason: LeftReason) -> LeftVolume {
-        let (index, node, since) = (Some(0), name("n1"), time(0));
+        let (index, node, since) = (Some(ReplicaIndex::MIN), name("n1"), time(0));
         LeftVolume { index, namespace: None, folder: None, named: None, node, since, reason, removing: false }
     }
 

@@ -377,7 +377,7 @@ impl State {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
         let is_declared = declared.is_some_and(|service| match self.services.get(&replica.service) {
             Some(record) if !service.daemon => record.has(replica.index, service.replicas),
-            _ => service.daemon || replica.index < service.replicas,
+            _ => service.daemon || replica.index.is_among_first(service.replicas),
         });
         is_declared || self.declares_attempt(replica)
     }

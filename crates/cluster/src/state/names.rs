@@ -8,7 +8,7 @@ use std::sync::Arc;
 use icefield_api::Heartbeat;
 use icefield_placement::ReplicaId;
 use icefield_plan::{NAMESPACES_SCHEMA, PlannedUnit};
-use icefield_spec::{Name, NotFound, Revision, SameName, ServiceIndex, ServiceName, ServiceRef, Spec};
+use icefield_spec::{Name, NotFound, ReplicaIndex, Revision, SameName, ServiceIndex, ServiceName, ServiceRef, Spec};
 
 use super::State;
 
@@ -162,7 +162,7 @@ pub(crate) struct ReportedNames<'a> {
     /// The replicas that are placed there, by their name without the namespace, their index and their revision. It is
     /// made for the first report that needs it. A node may report thousands of replicas that it does not have, and
     /// searching all placed ones for each would hold up the leader.
-    placed: OnceCell<BTreeMap<(&'a str, u32, Revision), &'a ReplicaId>>,
+    placed: OnceCell<BTreeMap<(&'a str, ReplicaIndex, Revision), &'a ReplicaId>>,
 }
 
 impl<'a> ReportedNames<'a> {

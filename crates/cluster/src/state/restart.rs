@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::ReplicaId;
 use icefield_plan::{NodePlan, RESTARTS_SCHEMA};
-use icefield_spec::{Name, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, PlacementEvent, RolloutEvent};
@@ -51,7 +51,8 @@ impl State {
 
     /// Starts a restart of all replicas of a service.
     pub(super) fn restart(&mut self, at: Timestamp, service: &ServiceName) -> Result<Effect, Refusal> {
-        let placed: Vec<u32> = self.placed.placement().service(service.as_str()).map(|(index, _)| index).collect();
+        let placed: Vec<ReplicaIndex> =
+            self.placed.placement().service(service.as_str()).map(|(index, _)| index).collect();
         self.check_restart(service, &placed)?;
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         if declared.is_some_and(|declared| !declared.daemon && declared.replicas == 0) {
@@ -74,7 +75,7 @@ impl State {
         version: StateVersion,
         at: Timestamp,
         service: &ServiceName,
-        index: u32,
+        index: ReplicaIndex,
     ) -> Result<Effect, Refusal> {
         let replica = ReplicaId::new(service.clone(), index);
         self.check_restart(service, &[index])?;
@@ -88,7 +89,13 @@ impl State {
     }
 
     /// Asks the agents of these replicas to replace their processes; `version` becomes the number of the restart.
-    pub(super) fn renew(&mut self, version: StateVersion, at: Timestamp, service: &ServiceName, indexes: &[u32]) {
+    pub(super) fn renew(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        service: &ServiceName,
+        indexes: &[ReplicaIndex],
+    ) {
         let mut nodes = BTreeSet::new();
         for index in indexes {
             let replica = ReplicaId::new(service.clone(), *index);
@@ -103,7 +110,7 @@ impl State {
     }
 
     /// Refuses to restart a service that is no longer declared, and replicas whose agents are of an earlier release.
-    fn check_restart(&self, service: &ServiceName, indexes: &[u32]) -> Result<(), RestartRefusal> {
+    fn check_restart(&self, service: &ServiceName, indexes: &[ReplicaIndex]) -> Result<(), RestartRefusal> {
         if !self.spec.as_ref().is_some_and(|spec| spec.services.contains_key(service)) {
             return Err(RestartRefusal::Undeclared { service: service.clone() });
         }
@@ -161,19 +168,19 @@ mod tests {
     fn one_replica_is_restarted_at_once_and_no_other_node_hears_of_it() {
         let mut sample = settled();
         let before = (sample.generation("n1"), sample.generation("n2"));
-        sample.done(steer(RolloutAction::RestartReplica(1)));
+        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
         assert_eq!((sample.generation("n1"), sample.generation("n2")), (before.0, before.1 + 1));
         assert_eq!(planned(&sample, "n1", "web/0"), (PLAN_SCHEMA, 0));
         assert_eq!(planned(&sample, "n2", "web/1"), (RESTARTS_SCHEMA, sample.state.version.get()));
         assert_eq!(sample.last_message(), "restarted on n2: someone asked for it");
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done);
         let first = planned(&sample, "n2", "web/1").1;
-        sample.done(steer(RolloutAction::RestartReplica(1)));
+        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
         assert!(planned(&sample, "n2", "web/1").1 > first, "once more");
         sample.remove("web/1");
         sample.place("web/1", "n1");
         assert_eq!(planned(&sample, "n1", "web/1"), (PLAN_SCHEMA, 0), "its process is a new one there");
-        let refused = sample.command(steer(RolloutAction::RestartReplica(7)));
+        let refused = sample.command(steer(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
         assert_eq!(refusal(refused), "web/7 is on no node, so there is nothing to restart");
     }
 
@@ -187,11 +194,11 @@ mod tests {
         sample.done(steer(RolloutAction::Restart));
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.entry(None), before.entry(None));
-        sample.step("a", RolloutStep::Advance { indexes: vec![0] });
+        sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         assert!(planned(&sample, "n1", "web/0").1 > 0 && planned(&sample, "n2", "web/1").1 == 0);
         let again = sample.command(steer(RolloutAction::Restart));
         assert!(refusal(again).contains("being restarted already"));
-        sample.step("a", RolloutStep::Advance { indexes: vec![1] });
+        sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         sample.step("a", RolloutStep::Finish);
         let record = &sample.state.services["web"];
         assert_eq!((record.rollout.state, record.target), (RolloutState::RolledBack, revision("a")));
@@ -215,7 +222,7 @@ mod tests {
     #[test]
     fn an_older_agent_is_told_of_no_restart() {
         let mut sample = settled();
-        sample.done(steer(RolloutAction::RestartReplica(0)));
+        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(0))));
         let register = |sample: &mut Sample, plan_schema| {
             let record = sample.state.nodes["n1"].clone();
             let (address, api, capacity, drivers) = (record.address, record.api, record.capacity, record.drivers);
@@ -233,10 +240,10 @@ mod tests {
         };
         register(&mut sample, VOLUMES_SCHEMA);
         assert_eq!(planned(&sample, "n1", "web/0"), (PLAN_SCHEMA, 0));
-        for action in [RolloutAction::Restart, RolloutAction::RestartReplica(0)] {
+        for action in [RolloutAction::Restart, RolloutAction::RestartReplica(ReplicaIndex::new(0))] {
             let refused = sample.command(steer(action));
             assert!(refusal(refused).contains("agent of n1 is of an earlier"));
         }
-        sample.done(steer(RolloutAction::RestartReplica(1)));
+        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
     }
 }

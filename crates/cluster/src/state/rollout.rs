@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::StateVersion;
 use icefield_placement::Placement;
-use icefield_spec::{Revision, ServiceName, Timestamp};
+use icefield_spec::{ReplicaIndex, Revision, ServiceName, Timestamp};
 
 use super::event::{EventBatch, EventDetails};
 use super::rollout_steps::RolledService;
@@ -90,7 +90,7 @@ pub(super) fn check_step(basis: StateVersion, seen: Option<StateVersion>) -> Res
 }
 
 /// Returns the revisions of a service's placed replicas, by index.
-pub(super) fn revisions(placement: &Placement, service: &ServiceName) -> BTreeMap<u32, Revision> {
+pub(super) fn revisions(placement: &Placement, service: &ServiceName) -> BTreeMap<ReplicaIndex, Revision> {
     placement.service(service.as_str()).map(|(index, assignment)| (index, assignment.revision)).collect()
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use icefield_api::RolloutState;
-    use icefield_spec::{Millis, Spec, Strategy, Wait};
+    use icefield_spec::{Millis, ReplicaIndex, Spec, Strategy, Wait};
 
     use crate::state::sample::{Sample, name, refusal, revision, spec, time};
     use crate::state::{Applied, Command, Refusal, RolloutStep};
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn finishing_makes_the_revision_the_good_one() {
         let mut sample = under_way();
-        sample.step("b", RolloutStep::Advance { indexes: vec![0, 1] });
+        sample.step("b", RolloutStep::Advance { indexes: [0, 1].map(ReplicaIndex::new).into() });
         sample.step("b", RolloutStep::Finish);
         let record = &sample.state.services["web"];
         assert_eq!((record.good, record.rollout.state), (Some(revision("b")), RolloutState::Done));
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn failing_goes_back_to_the_good_revision() {
         let mut sample = under_way();
-        sample.step("b", RolloutStep::Advance { indexes: vec![0] });
+        sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         sample.step("b", fail());
         let record = &sample.state.services["web"];
         assert_eq!((record.target, record.rollout.state), (revision("a"), RolloutState::RollingBack));
@@ -163,13 +163,13 @@ mod tests {
         let mut stay = web("c");
         stay.services.get_mut("web").unwrap().update.rollback = false;
         sample.apply(&stay);
-        sample.step("c", RolloutStep::Advance { indexes: vec![1] });
+        sample.step("c", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         sample.step("c", fail());
         let record = &sample.state.services["web"];
         assert_eq!((record.target, record.rollout.state), (revision("c"), RolloutState::Failed));
-        assert_eq!(record.wanted(1, Some(revision("a"))), revision("c"));
-        assert_eq!(record.wanted(0, Some(revision("a"))), revision("a"));
-        assert_eq!(record.wanted(0, None), revision("a"), "nothing new starts at a failed revision");
+        assert_eq!(record.wanted(ReplicaIndex::new(1), Some(revision("a"))), revision("c"));
+        assert_eq!(record.wanted(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
+        assert_eq!(record.wanted(ReplicaIndex::new(0), None), revision("a"), "nothing new starts at a failed revision");
     }
 
     #[test]
@@ -186,15 +186,15 @@ mod tests {
     fn refuses_steps_that_no_longer_fit() {
         let mut sample = under_way();
         assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Refused(_)));
-        let beyond = RolloutStep::Advance { indexes: vec![2] };
+        let beyond = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(2)] };
         assert_eq!(refusal(try_step(&mut sample, "b", beyond)), "web/2 is not declared");
         let unknown =
             Command::Rollout { at: time(1), service: name("api"), to: revision("a"), seen: None, step: fail() };
         assert_eq!(refusal(sample.command(unknown)), "there is no service api");
-        sample.step("b", RolloutStep::Advance { indexes: vec![1] });
-        let again = try_step(&mut sample, "b", RolloutStep::Advance { indexes: vec![1] });
+        sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
+        let again = try_step(&mut sample, "b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         assert!(matches!(again, Applied::Unchanged(_)));
-        assert_eq!(sample.state.services["web"].rollout.advanced, BTreeSet::from([1]));
+        assert_eq!(sample.state.services["web"].rollout.advanced, BTreeSet::from([1].map(ReplicaIndex::new)));
     }
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
         let seen = sample.state.version;
         sample.apply(&spec(&["n1"], &[("web", "b", 3)]));
         let advance = |seen| {
-            let step = RolloutStep::Advance { indexes: vec![0] };
+            let step = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] };
             Command::Rollout { at: time(50), service: name("web"), to: revision("b"), seen: Some(seen), step }
         };
         let basis = sample.state.services["web"].basis;
@@ -231,11 +231,15 @@ mod tests {
                 sample.place(replica, "n1");
             }
             sample.apply(&blue_green("c"));
-            sample.step("c", RolloutStep::Add { indexes: vec![2, 3], hidden: true });
+            sample.step("c", RolloutStep::Add { indexes: [2, 3].map(ReplicaIndex::new).into(), hidden: true });
             sample.step("c", RolloutStep::Switch);
             sample.step("c", fail());
             let record = &sample.state.services["web"];
-            (record.own(2), record.rollout.surge.len(), record.rollout.retired.len())
+            (
+                record.own(2).into_iter().map(ReplicaIndex::get).collect(),
+                record.rollout.surge.len(),
+                record.rollout.retired.len(),
+            )
         };
         assert_eq!(gone_back("a"), (vec![0, 1], 2, 0));
         assert_eq!(gone_back("b"), (vec![2, 3], 0, 0), "the good revision is a, and they are of b");

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{RolloutEntry, RolloutPhase, RolloutState};
-use icefield_spec::{Millis, Revision, Timestamp};
+use icefield_spec::{Millis, ReplicaIndex, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Restart;
@@ -31,17 +31,17 @@ pub struct Rollout {
     pub message: String,
     /// The service's own replicas that get the target revision. The others keep theirs. It is not used for the first
     /// rollout, which starts all replicas at once, and it is empty when the rollout is over.
-    pub advanced: BTreeSet<u32>,
+    pub advanced: BTreeSet<ReplicaIndex>,
     /// Additional replicas that serve like the service's own, so that some of those can be taken down.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub surge: BTreeSet<u32>,
+    pub surge: BTreeSet<ReplicaIndex>,
     /// The new replicas of a blue/green rollout. Discovery does not list them until they become the service's own, all
     /// at once.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub green: BTreeSet<u32>,
+    pub green: BTreeSet<ReplicaIndex>,
     /// The old replicas of a blue/green rollout after the switch. Discovery no longer lists them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub retired: BTreeSet<u32>,
+    pub retired: BTreeSet<ReplicaIndex>,
     /// The time when it started.
     pub started: Timestamp,
     /// The time of its last step.
@@ -71,17 +71,17 @@ impl Rollout {
     }
 
     /// Returns the additional replicas.
-    pub fn beside(&self) -> impl Iterator<Item = u32> {
+    pub fn beside(&self) -> impl Iterator<Item = ReplicaIndex> {
         self.surge.iter().chain(&self.green).chain(&self.retired).copied()
     }
 
     /// Returns true if replica `index` is an additional one.
-    pub fn is_beside(&self, index: u32) -> bool {
+    pub fn is_beside(&self, index: ReplicaIndex) -> bool {
         self.surge.contains(&index) || self.is_hidden(index)
     }
 
     /// Returns true if discovery must not list replica `index`.
-    pub fn is_hidden(&self, index: u32) -> bool {
+    pub fn is_hidden(&self, index: ReplicaIndex) -> bool {
         self.green.contains(&index) || self.retired.contains(&index)
     }
 

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{RolloutPhase, RolloutState};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Revision, Service, ServiceName, Strategy, Timestamp, Wait};
+use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp, Wait};
 
 use super::event::RolloutEvent;
 use super::service_record::begun_phase;
@@ -48,8 +48,8 @@ impl RolledService<'_> {
     }
 
     /// Gives replicas the new revision.
-    pub(super) fn advance(&mut self, indexes: &[u32]) -> Result<Effect, RolloutRefusal> {
-        let is_declared = |index: &u32| {
+    pub(super) fn advance(&mut self, indexes: &[ReplicaIndex]) -> Result<Effect, RolloutRefusal> {
+        let is_declared = |index: &ReplicaIndex| {
             self.declared.is_some_and(|declared| declared.daemon || self.record.is_own(*index, declared.replicas))
         };
         if let Some(index) = indexes.iter().find(|index| !is_declared(index)) {
@@ -66,11 +66,11 @@ impl RolledService<'_> {
     }
 
     /// Adds replicas beside the service's own; `hidden` ones are not listed by discovery.
-    pub(super) fn add(&mut self, indexes: &[u32], hidden: bool) -> Result<Effect, RolloutRefusal> {
+    pub(super) fn add(&mut self, indexes: &[ReplicaIndex], hidden: bool) -> Result<Effect, RolloutRefusal> {
         let Some(declared) = self.declared.filter(|declared| !declared.daemon) else {
             return Err(RolloutRefusal::Daemon { service: self.service.clone() });
         };
-        let new: BTreeSet<u32> = indexes.iter().copied().collect();
+        let new: BTreeSet<ReplicaIndex> = indexes.iter().copied().collect();
         let most = declared.update.surge(declared.replicas) as usize;
         let before = if hidden { self.record.rollout.green.len() } else { self.record.rollout.surge.len() };
         if before + new.len() > most {
@@ -98,7 +98,7 @@ impl RolledService<'_> {
     }
 
     /// Ends additional replicas that are no longer needed.
-    pub(super) fn drop_additional(&mut self, indexes: &[u32]) -> Result<(), RolloutRefusal> {
+    pub(super) fn drop_additional(&mut self, indexes: &[ReplicaIndex]) -> Result<(), RolloutRefusal> {
         let rollout = &mut self.record.rollout;
         let mut any = false;
         for index in indexes {
@@ -170,7 +170,7 @@ impl RolledService<'_> {
 
     /// Fails the rollout or the restart. A rollout goes back to the good revision if the service declares that;
     /// `placed` has the revisions of its replicas.
-    pub(super) fn fail(&mut self, placed: &BTreeMap<u32, Revision>, reason: String) -> RolloutEvent {
+    pub(super) fn fail(&mut self, placed: &BTreeMap<ReplicaIndex, Revision>, reason: String) -> RolloutEvent {
         let replicas = self.replicas();
         let at = self.at;
         let record = &mut *self.record;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::{RolloutEntry, RolloutPhase, RolloutState, StateVersion};
 use icefield_plan::{PlannedUnit, VolumeFolder};
-use icefield_spec::{Name, Revision, Service, ServiceName, Strategy, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Rollout;
@@ -25,18 +25,18 @@ pub struct ServiceRecord {
     pub earlier: VecDeque<Revision>,
     /// The indexes of the service's own replicas; `None` if they are the first ones: 0, 1, 2, …
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub own: Option<BTreeSet<u32>>,
+    pub own: Option<BTreeSet<ReplicaIndex>>,
     /// The namespaces of the replicas' volumes, by index. Replicas without an entry have volumes of no namespace, or no
     /// volumes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub volumes: BTreeMap<u32, Name>,
+    pub volumes: BTreeMap<ReplicaIndex, Name>,
     /// The folders with the replicas' volumes, by index. Replicas without an entry have the folder that is named after them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub folders: BTreeMap<u32, VolumeFolder>,
+    pub folders: BTreeMap<ReplicaIndex, VolumeFolder>,
     /// The replicas that were restarted since they were placed, by index. The value is the version that the last
     /// restart led to, which is its number for the agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub restarts: BTreeMap<u32, StateVersion>,
+    pub restarts: BTreeMap<ReplicaIndex, StateVersion>,
     /// The last version with a change that steps of the rollout depend on: of the declaration or the rollout itself.
     #[serde(default)]
     pub basis: StateVersion,
@@ -121,7 +121,7 @@ impl ServiceRecord {
     ///
     /// A replica that is on no node takes the target revision, because no running replica is stopped for that. But
     /// during a trial, and after a rollout that failed and stopped where it was, it takes the good revision.
-    pub fn wanted(&self, index: u32, current: Option<Revision>) -> Revision {
+    pub fn wanted(&self, index: ReplicaIndex, current: Option<Revision>) -> Revision {
         let advanced = || self.rollout.from.is_none() || self.rollout.advanced.contains(&index);
         let current = current.filter(|revision| self.units.contains_key(revision));
         match self.rollout.state {
@@ -144,30 +144,30 @@ impl ServiceRecord {
     }
 
     /// Returns the indexes of the service's own replicas in rising order; `replicas` is the declared number.
-    pub fn own(&self, replicas: u32) -> Vec<u32> {
+    pub fn own(&self, replicas: u32) -> Vec<ReplicaIndex> {
         match &self.own {
             Some(own) => own.iter().copied().collect(),
-            None => (0..replicas).collect(),
+            None => ReplicaIndex::first(replicas).collect(),
         }
     }
 
     /// Returns true if replica `index` is one of the service's own; `replicas` is the declared number.
-    pub fn is_own(&self, index: u32, replicas: u32) -> bool {
+    pub fn is_own(&self, index: ReplicaIndex, replicas: u32) -> bool {
         match &self.own {
             Some(own) => own.contains(&index),
-            None => index < replicas,
+            None => index.is_among_first(replicas),
         }
     }
 
     /// Returns true if the service has a replica `index`, its own or an additional one; `replicas` is the declared
     /// number.
-    pub fn has(&self, index: u32, replicas: u32) -> bool {
+    pub fn has(&self, index: ReplicaIndex, replicas: u32) -> bool {
         self.is_own(index, replicas) || self.rollout.is_beside(index)
     }
 
     /// Returns the indexes that no replica has, lowest first; `replicas` is the declared number.
-    pub fn unused(&self, replicas: u32) -> impl Iterator<Item = u32> {
-        (0..).filter(move |index| !self.has(*index, replicas))
+    pub fn unused(&self, replicas: u32) -> impl Iterator<Item = ReplicaIndex> {
+        ReplicaIndex::all().filter(move |index| !self.has(*index, replicas))
     }
 
     /// Updates the record to the declaration `service`; `before` is the previous declaration, and `placed` has the
@@ -181,7 +181,7 @@ impl ServiceRecord {
         name: &ServiceName,
         before: Option<&Service>,
         service: &Service,
-        placed: &BTreeMap<u32, Revision>,
+        placed: &BTreeMap<ReplicaIndex, Revision>,
         at: Timestamp,
     ) -> bool {
         let revision = service.revision();
@@ -268,13 +268,13 @@ impl ServiceRecord {
 
     /// Changes the number of the service's own replicas from `before` to `now`. New replicas get none of the indexes in
     /// `there`. During a rollout they start at its revision, except during its trial.
-    fn scale(&mut self, before: u32, now: u32, there: &BTreeSet<u32>, at: Timestamp) {
+    fn scale(&mut self, before: u32, now: u32, there: &BTreeSet<ReplicaIndex>, at: Timestamp) {
         if before == now && self.own.as_ref().is_none_or(|own| own.len() == now as usize) {
             return;
         }
-        let mut own: BTreeSet<u32> = self.own(before).into_iter().collect();
+        let mut own: BTreeSet<ReplicaIndex> = self.own(before).into_iter().collect();
         let unused = self.unused(before).filter(|index| !there.contains(index));
-        let new: Vec<u32> = unused.take((now as usize).saturating_sub(own.len())).collect();
+        let new: Vec<ReplicaIndex> = unused.take((now as usize).saturating_sub(own.len())).collect();
         own.extend(&new);
         while own.len() > now as usize {
             own.pop_last();
@@ -290,8 +290,8 @@ impl ServiceRecord {
     }
 
     /// Sets the indexes of the service's own replicas; `replicas` is the declared number.
-    pub(super) fn set_own(&mut self, own: BTreeSet<u32>, replicas: u32) {
-        let are_first = own.len() == replicas as usize && own.last().is_none_or(|last| *last + 1 == replicas);
+    pub(super) fn set_own(&mut self, own: BTreeSet<ReplicaIndex>, replicas: u32) {
+        let are_first = own.len() == replicas as usize && own.last().is_none_or(|last| last.is_among_first(replicas));
         self.own = (!are_first).then_some(own);
     }
 }

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion};
-use icefield_spec::{Revision, Service, ServiceName, Timestamp};
+use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Timestamp};
 
 use super::event::{EventDetails, RolloutEvent};
 use super::rollout::revisions;
@@ -68,7 +68,7 @@ fn retry(
     record: &mut ServiceRecord,
     service: &ServiceName,
     declared: &Service,
-    placed: &BTreeMap<u32, Revision>,
+    placed: &BTreeMap<ReplicaIndex, Revision>,
     at: Timestamp,
 ) -> Result<RolloutEvent, RolloutRefusal> {
     let subject = || RolloutSubject::Service(service.clone());
@@ -88,7 +88,7 @@ fn undo(
     record: &mut ServiceRecord,
     service: &ServiceName,
     to: Option<Revision>,
-    (replicas, placed): (u32, &BTreeMap<u32, Revision>),
+    (replicas, placed): (u32, &BTreeMap<ReplicaIndex, Revision>),
     at: Timestamp,
 ) -> Result<RolloutEvent, RolloutRefusal> {
     let undone = record.target;
@@ -123,7 +123,12 @@ fn undo(
 
 /// Reverses the switch of a blue/green rollout: the old replicas become the service's own again if they have the
 /// revision `to`. The new ones stay as additional replicas while they are needed.
-pub(super) fn switch_back(record: &mut ServiceRecord, replicas: u32, placed: &BTreeMap<u32, Revision>, to: Revision) {
+pub(super) fn switch_back(
+    record: &mut ServiceRecord,
+    replicas: u32,
+    placed: &BTreeMap<ReplicaIndex, Revision>,
+    to: Revision,
+) {
     if record.rollout.phase != RolloutPhase::Switched {
         return;
     }
@@ -132,14 +137,14 @@ pub(super) fn switch_back(record: &mut ServiceRecord, replicas: u32, placed: &BT
         record.rollout.retired.clear();
         return;
     }
-    let new: BTreeSet<u32> = record.own(replicas).into_iter().collect();
+    let new: BTreeSet<ReplicaIndex> = record.own(replicas).into_iter().collect();
     let mut old = std::mem::take(&mut record.rollout.retired);
     while old.len() > replicas as usize {
         old.pop_last();
     }
     let missing = (replicas as usize).saturating_sub(old.len());
-    let free = (0..).filter(|index| !old.contains(index) && !new.contains(index));
-    let further: Vec<u32> = free.take(missing).collect();
+    let free = ReplicaIndex::all().filter(|index| !old.contains(index) && !new.contains(index));
+    let further: Vec<ReplicaIndex> = free.take(missing).collect();
     old.extend(further);
     record.rollout.surge = new;
     record.set_own(old, replicas);

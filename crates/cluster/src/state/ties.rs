@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{LeftReason, VolumeOwner};
 use icefield_placement::{Assignment, ReplicaId};
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -15,7 +15,7 @@ use super::event::{EventBatch, EventDetails, UntieReason, VolumeEvent};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Ties {
-    services: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
+    services: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Name>>,
 }
 
 impl Ties {
@@ -31,7 +31,7 @@ impl Ties {
     }
 
     /// Returns the ties of a service, by index; `None` if it has none.
-    pub fn service(&self, name: &str) -> Option<&BTreeMap<u32, Name>> {
+    pub fn service(&self, name: &str) -> Option<&BTreeMap<ReplicaIndex, Name>> {
         self.services.get(name)
     }
 
@@ -68,7 +68,7 @@ impl State {
 
     /// Returns the replica whose tie applies to `replica`: itself, or index 0 for an attempt of a job.
     fn tied_as(&self, replica: &ReplicaId) -> ReplicaId {
-        let index = if self.is_job(&replica.service) { 0 } else { replica.index };
+        let index = if self.is_job(&replica.service) { ReplicaIndex::MIN } else { replica.index };
         ReplicaId::new(replica.service.clone(), index)
     }
 
@@ -183,7 +183,7 @@ impl State {
 mod tests {
     use icefield_api::RunCause;
     use icefield_placement::{Assignment, Change, ChangeKind};
-    use icefield_spec::{Job, Spec, Volume};
+    use icefield_spec::{Job, ReplicaIndex, Spec, Volume};
 
     use crate::state::sample::{Sample, assignment, name, refusal, replica, spec, time, unit};
     use crate::state::{Applied, Command, JobStep, RolloutStep, State};
@@ -260,7 +260,7 @@ mod tests {
         sample.done(step(JobStep::Attempt { run: 1 }));
         assert!(matches!(put(&mut sample, "move/0", "n1"), Applied::Done(_)));
         let (exit_code, took, message) = (Some(1), None, None);
-        sample.done(step(JobStep::Ended { index: 0, succeeded: false, exit_code, took, message }));
+        sample.done(step(JobStep::Ended { index: ReplicaIndex::new(0), succeeded: false, exit_code, took, message }));
         sample.done(step(JobStep::Attempt { run: 1 }));
         let reason = "move/1 cannot be on n2: its volumes tie it to n1";
         assert_eq!(refusal(put(&mut sample, "move/1", "n2")), reason);

@@ -1,7 +1,7 @@
 use icefield_api::{LeftReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::VolumeFolder;
-use icefield_spec::{Millis, Name, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, VolumeEvent};
@@ -116,7 +116,7 @@ impl State {
 
     /// Returns the reason for which `owner` has no volumes on `node` that could be removed or used again.
     fn not_left(&self, owner: &VolumeOwner, node: &Name) -> VolumeRefusal {
-        let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0));
+        let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)));
         let is_used = self.ties.get(&replica) == Some(node) && self.is_job(&owner.service) == owner.index.is_none();
         let owner = owner.clone();
         let node = node.clone();
@@ -133,7 +133,7 @@ impl State {
         if self.left.find(owner, node, namespace).is_none_or(|volume| volume.removing) {
             return Err(self.not_left(owner, node).into());
         }
-        let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0));
+        let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)));
         let is_declared = match owner.index {
             Some(_) => self.declares_replica(&replica),
             None => self.is_job(&owner.service),
@@ -152,7 +152,7 @@ impl State {
     }
 
     fn release_volumes(&mut self, at: Timestamp, owner: &VolumeOwner) -> Result<Effect, Refusal> {
-        let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0));
+        let replica = ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)));
         let is_job = self.is_job(&owner.service);
         let is_daemon = self.spec.iter().filter_map(|spec| spec.services.get(&owner.service)).any(|one| one.daemon);
         if is_daemon {

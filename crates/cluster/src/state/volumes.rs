@@ -151,7 +151,7 @@ mod tests {
     use icefield_api::{Capacity, RunCause};
     use icefield_placement::{Change, ChangeKind};
     use icefield_plan::PLAN_SCHEMA;
-    use icefield_spec::{Bytes, Cpu, Job, Volume};
+    use icefield_spec::{Bytes, Cpu, Job, ReplicaIndex, Volume};
 
     use super::*;
     use crate::state::sample::{Sample, name, replica, spec, time, unit};
@@ -278,13 +278,19 @@ mod tests {
         sample.done(step(JobStep::Start { cause: RunCause::Declared, revision, next: None }));
         for attempt in 0..2 {
             sample.done(step(JobStep::Attempt { run: 1 }));
-            let replica = ReplicaId::new(name("move"), attempt);
+            let replica = ReplicaId::new(name("move"), ReplicaIndex::new(attempt));
             let to = Assignment { node: name("n1"), revision, ports: Default::default() };
             let change = Change { replica: replica.clone(), kind: ChangeKind::Place { to }, reason: "new".into() };
             sample.done(Command::Place { at: time(5), seen: sample.state.version, changes: vec![change] });
             assert_eq!(volumes(&sample, &replica.to_string()).as_deref(), Some("bank"));
             let (exit_code, took, message) = (Some(1), None, None);
-            sample.done(step(JobStep::Ended { index: attempt, succeeded: false, exit_code, took, message }));
+            sample.done(step(JobStep::Ended {
+                index: ReplicaIndex::new(attempt),
+                succeeded: false,
+                exit_code,
+                took,
+                message,
+            }));
         }
     }
 }

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::Endpoints;
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::Endpoint;
-use icefield_spec::{Revision, ServiceName};
+use icefield_spec::{ReplicaIndex, Revision, ServiceName};
 
 use crate::State;
 use crate::observe::{Observations, is_healthy};
@@ -20,7 +20,7 @@ pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> E
         let replica = ReplicaId::new(service.clone(), *index);
         !is_hidden && serves(state, seen, &replica, assignment)
     });
-    let endpoint = |(index, assignment): (u32, &Assignment)| {
+    let endpoint = |(index, assignment): (ReplicaIndex, &Assignment)| {
         let record = state.nodes.get(&assignment.node)?;
         let node = assignment.node.clone();
         let address = record.address.clone();
@@ -83,7 +83,7 @@ mod tests {
     use crate::state::sample::{Sample, name, spec, time};
 
     fn indexes(sample: &Sample, seen: &Observations) -> Vec<u32> {
-        endpoints(&sample.state, seen, &name("web")).endpoints.iter().map(|endpoint| endpoint.index).collect()
+        endpoints(&sample.state, seen, &name("web")).endpoints.iter().map(|endpoint| endpoint.index.get()).collect()
     }
 
     #[test]

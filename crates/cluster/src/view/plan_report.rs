@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
-use icefield_spec::{ResolvedSpec, Timestamp};
+use icefield_spec::{ReplicaIndex, ResolvedSpec, Timestamp};
 
 use super::declaration::{change, changes};
 use super::volume_changes::volume_changes;
@@ -63,7 +63,7 @@ fn report(
     unplaced: &[Unplaced],
 ) -> PlanReport {
     declared.extend(moved.iter().map(replica_change));
-    let nodes = |(index, assignment): (u32, &Assignment)| (index, assignment.node.clone());
+    let nodes = |(index, assignment): (ReplicaIndex, &Assignment)| (index, assignment.node.clone());
     let services = placement.services();
     let placement: BTreeMap<_, _> =
         services.map(|name| (name.clone(), placement.service(name.as_str()).map(nodes).collect())).collect();
@@ -181,7 +181,7 @@ mod tests {
         }
         let report = plan_report(&sample.state, &spec(&["n1", "n2"], &[("web", "a", 3)]).resolve());
         assert_eq!(report.unplaced.len(), 1);
-        assert_eq!((report.unplaced[0].index, report.unplaced[0].reasons.is_empty()), (2, false));
+        assert_eq!((report.unplaced[0].index.get(), report.unplaced[0].reasons.is_empty()), (2, false));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 use icefield_api::{ReplicaState, RolloutHistory, RolloutState, RolloutStatus, SCHEMA};
 use icefield_placement::ReplicaId;
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 
 use crate::State;
 use crate::observe::Observations;
@@ -51,7 +51,7 @@ pub(super) fn status_of(
 /// Returns how many replicas of a service that is being restarted are healthy with their new process, without those that
 /// run only as long as the restart.
 fn restarted(state: &State, seen: &Observations, name: &ServiceName, record: &ServiceRecord) -> u32 {
-    let is_done = |index: &&u32| {
+    let is_done = |index: &&ReplicaIndex| {
         if record.rollout.is_beside(**index) {
             return false;
         }

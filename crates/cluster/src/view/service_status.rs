@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{ReplicaReport, ReplicaState, ReplicaStatus, ServiceStatus};
 use icefield_placement::{Assignment, ReplicaId};
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
 use super::rollout::status_of;
 use crate::State;
@@ -26,9 +26,9 @@ pub(super) fn service_status(
     let wanted_now = declared.zip(record);
     let own = wanted_now.map_or_else(Vec::new, |(service, record)| wanted.own(name, service, record));
     let indexes = wanted_now.map_or_else(Vec::new, |(service, record)| wanted.all(name, service, record));
-    let placed: BTreeMap<u32, &Assignment> = state.placed.placement().service(name.as_str()).collect();
+    let placed: BTreeMap<ReplicaIndex, &Assignment> = state.placed.placement().service(name.as_str()).collect();
     let beyond = placed.keys().copied().filter(|index| indexes.binary_search(index).is_err());
-    let row = |index: u32| {
+    let row = |index: ReplicaIndex| {
         let replica = ReplicaId::new(name.clone(), index);
         match placed.get(&index) {
             Some(assignment) => placed_row(state, seen, &replica, assignment),

@@ -121,7 +121,8 @@ mod tests {
         );
         let web = look(&sample, &seen).services.remove(0);
         assert_eq!((web.desired, web.running, web.healthy, web.updated), (2, 1, 1, 1));
-        let rows: Vec<_> = web.replicas.iter().map(|row| (row.index, row.node.clone().unwrap(), row.state)).collect();
+        let rows: Vec<_> =
+            web.replicas.iter().map(|row| (row.index.get(), row.node.clone().unwrap(), row.state)).collect();
         assert_eq!(
             rows,
             [

@@ -1,7 +1,7 @@
 use icefield_api::{PlannedChange, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::VolumeFolder;
-use icefield_spec::Name;
+use icefield_spec::{Name, ReplicaIndex};
 
 use super::declaration::change;
 use crate::State;
@@ -31,7 +31,7 @@ fn is_in(state: &State, owner: &VolumeOwner, volume: &LeftVolume) -> bool {
 }
 
 fn is_tied(state: &State, owner: &VolumeOwner, node: &Name) -> bool {
-    state.ties.get(&ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0))) == Some(node)
+    state.ties.get(&ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)))) == Some(node)
 }
 
 /// Returns the replicas of services that are tied to a node, with it.

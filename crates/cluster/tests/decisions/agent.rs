@@ -143,7 +143,7 @@ impl Agent {
             let fence = unit.is_singleton().then_some(self.fence);
             self.processes
                 .entry(replica.clone())
-                .or_insert_with(|| Process::start(unit, replica.index, *restart, fence, now));
+                .or_insert_with(|| Process::start(unit, replica.index.get(), *restart, fence, now));
         }
     }
 

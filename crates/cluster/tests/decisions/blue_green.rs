@@ -1,7 +1,7 @@
 //! Blue/green rollouts: all replicas of the new version start beside the old ones.
 
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState};
-use icefield_spec::Wait;
+use icefield_spec::{ReplicaIndex, Wait};
 
 use crate::declare::{AT_ONCE, blue_green, only};
 use crate::world::World;
@@ -24,7 +24,7 @@ fn blue_and_green_switch_in_one_step() {
         assert!(world.now - switched >= 2_000, "the old ones run on for a while");
         assert_eq!((world.rollout(), world.fewest_known, world.most_placed), (RolloutState::Done, 4, 8));
         expected = if expected[0] == 0 { (4..8).collect() } else { (0..4).collect() };
-        assert_eq!(world.state.services["web"].own(4), expected);
+        assert_eq!(world.state.services["web"].own(4).into_iter().map(ReplicaIndex::get).collect::<Vec<_>>(), expected);
     }
     assert_eq!(world.state.services["web"].own, None);
 }

@@ -4,6 +4,7 @@ use icefield_api::NodeAction;
 use icefield_cluster::Command;
 use icefield_cluster::state::RebalanceStep;
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
+use icefield_spec::ReplicaIndex;
 use proptest::prelude::*;
 
 use crate::declare::{daemon, name, service, singleton, spec, store};
@@ -44,7 +45,7 @@ enum Happening {
     },
     /// Each of these replicas of "web" is to move to the next node.
     Rebalance {
-        of: Vec<u32>,
+        of: Vec<ReplicaIndex>,
     },
     ChangeLeader,
     Stall(u64),
@@ -75,7 +76,7 @@ fn happening() -> impl Strategy<Value = Happening> {
         1 => (1..=NODES, 0..900_u64).prop_map(|(node, millis)| Happening::Slow { node, millis }),
         2 => (1..=NODES).prop_map(Happening::Reconnect),
         2 => (0..8_usize).prop_map(|at| Happening::Crash { at }),
-        2 => prop::collection::vec(0..6_u32, 1..4).prop_map(|of| Happening::Rebalance { of }),
+        2 => prop::collection::vec((0..6_u32).prop_map(ReplicaIndex::new), 1..4).prop_map(|of| Happening::Rebalance { of }),
         1 => Just(Happening::ChangeLeader),
         1 => (0..4_000_u64).prop_map(Happening::Stall),
         6 => (0..6_000_u64).prop_map(Happening::Time),
@@ -130,8 +131,8 @@ fn happen(world: &mut World, happening: &Happening) {
     }
 }
 
-fn rebalance(world: &mut World, of: &[u32]) {
-    let change = |(index, current): (u32, &Assignment)| {
+fn rebalance(world: &mut World, of: &[ReplicaIndex]) {
+    let change = |(index, current): (ReplicaIndex, &Assignment)| {
         let number: u32 = current.node.as_str()[1..].parse().unwrap();
         let to = Assignment { node: name(&format!("n{}", number % NODES + 1)), ..current.clone() };
         let kind = ChangeKind::Move { from: current.node.clone(), to };

@@ -7,7 +7,7 @@ use icefield_cluster::state::{ExpectedState, Fingerprint, Proposal, RebalanceSte
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, ServiceName, Share, Timestamp, Wait};
+use icefield_spec::{Bytes, Cpu, Millis, Name, ReplicaIndex, Revision, ServiceName, Share, Timestamp, Wait};
 use proptest::prelude::*;
 
 use crate::declare::{name, service, spec, unit};
@@ -31,7 +31,8 @@ fn revision() -> impl Strategy<Value = Revision> {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let replica = (service_name(), 0..5_u32).prop_map(|(service, index)| ReplicaId::new(service, index));
+    let replica =
+        (service_name(), 0..5_u32).prop_map(|(service, index)| ReplicaId::new(service, ReplicaIndex::new(index)));
     let to = (node(), revision()).prop_map(|(node, revision)| Assignment { node, revision, ports: BTreeMap::new() });
     let kind = (0..4_u8, node(), to).prop_map(|(kind, from, to)| match kind {
         0 => ChangeKind::Place { to },
@@ -44,10 +45,10 @@ fn change() -> impl Strategy<Value = Change> {
 
 fn step() -> impl Strategy<Value = RolloutStep> {
     prop_oneof![
-        2 => prop::collection::vec(0..6_u32, 0..4).prop_map(|indexes| RolloutStep::Advance { indexes }),
-        2 => (prop::collection::vec(0..9_u32, 0..4), any::<bool>())
+        2 => prop::collection::vec((0..6_u32).prop_map(ReplicaIndex::new), 0..4).prop_map(|indexes| RolloutStep::Advance { indexes }),
+        2 => (prop::collection::vec((0..9_u32).prop_map(ReplicaIndex::new), 0..4), any::<bool>())
             .prop_map(|(indexes, hidden)| RolloutStep::Add { indexes, hidden }),
-        1 => prop::collection::vec(0..9_u32, 0..4).prop_map(|indexes| RolloutStep::Drop { indexes }),
+        1 => prop::collection::vec((0..9_u32).prop_map(ReplicaIndex::new), 0..4).prop_map(|indexes| RolloutStep::Drop { indexes }),
         1 => prop::sample::select(vec![RolloutStep::Begin, RolloutStep::Hold, RolloutStep::Proceed]),
         2 => Just(RolloutStep::Switch),
         1 => Just(RolloutStep::Finish),
@@ -114,7 +115,7 @@ fn command() -> impl Strategy<Value = Command> {
         RolloutAction::Confirm,
         RolloutAction::Undo,
         RolloutAction::Restart,
-        RolloutAction::RestartReplica(1),
+        RolloutAction::RestartReplica(ReplicaIndex::new(1)),
     ];
     let steer = (service_name(), prop::sample::select(actions.to_vec())).prop_map(|(service, action)| Command::Steer {
         at: at(9),
@@ -160,8 +161,8 @@ fn check(state: &State) {
         let Some(declared) = state.spec.as_ref().and_then(|spec| spec.services.get(service)) else { continue };
         let own = record.own(declared.replicas);
         assert_eq!(own.len(), declared.replicas as usize, "{service} has as many as it declares");
-        let beside: Vec<u32> = record.rollout.beside().collect();
-        let each: std::collections::BTreeSet<u32> = own.iter().chain(&beside).copied().collect();
+        let beside: Vec<ReplicaIndex> = record.rollout.beside().collect();
+        let each: std::collections::BTreeSet<ReplicaIndex> = own.iter().chain(&beside).copied().collect();
         assert_eq!(each.len(), own.len() + beside.len(), "none of {service} is two things at once");
         assert!(!record.rollout.is_over() || beside.is_empty(), "{service} has none beside its own once it is over");
     }

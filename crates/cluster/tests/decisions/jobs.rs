@@ -3,7 +3,7 @@
 use icefield_api::{AttemptOutcome, JobRun, RolloutState, RunCause, RunOutcome};
 use icefield_cluster::state::{JobRefusal, JobStep};
 use icefield_cluster::{Applied, Command};
-use icefield_spec::{Dependency, Job, Schedule, Spec};
+use icefield_spec::{Dependency, Job, ReplicaIndex, Schedule, Spec};
 
 use crate::declare::{name, service, spec, unit};
 use crate::world::World;
@@ -138,7 +138,9 @@ fn a_lost_node_costs_an_attempt_and_the_next_one_waits_until_the_last_is_surely_
     let mut world = world(&declared(job("v1-long")));
     let first = node(&mut world);
     world.agents.get_mut(first.as_str()).unwrap().connected = false;
-    let again = |world: &World| world.state.jobs["move"].open().is_some_and(|(_, attempt)| attempt.index == 1);
+    let again = |world: &World| {
+        world.state.jobs["move"].open().is_some_and(|(_, attempt)| attempt.index == ReplicaIndex::new(1))
+    };
     let took = world.until(30_000, again);
     assert!(took > 2_000, "{took} ms");
     assert_ne!(node(&mut world), first);

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use icefield_api::{RolloutAction, RolloutState};
 use icefield_cluster::{Applied, Command};
-use icefield_spec::{Millis, Share, Spec, Wait};
+use icefield_spec::{Millis, ReplicaIndex, Share, Spec, Wait};
 
 use crate::declare::{blue_green, canary, name, surging, web};
 use crate::world::World;
@@ -20,7 +20,7 @@ fn restarted(declared: &Spec, meanwhile: impl Fn(&mut World)) -> World {
     assert_eq!(world.rollout(), RolloutState::Done);
     assert_eq!(*world.state.placed.placement(), before);
     let restarts = &world.state.services["web"].restarts;
-    assert_eq!(restarts.keys().copied().collect::<Vec<_>>(), [0, 1, 2, 3]);
+    assert_eq!(restarts.keys().copied().collect::<Vec<_>>(), [0, 1, 2, 3].map(ReplicaIndex::new));
     world
 }
 

@@ -10,7 +10,7 @@ use icefield_cluster::view::{Group, endpoints, status};
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Millis, Name, Revision, Service, ServiceName, Spec, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, Revision, Service, ServiceName, Spec, Timestamp};
 
 use crate::agent::{Agent, Said};
 use crate::declare::name;
@@ -185,7 +185,7 @@ impl World {
         let Command::Rollout { service, step: RolloutStep::Advance { indexes }, .. } = command else { return };
         let declared = &self.state.spec.as_ref().unwrap().services[service];
         let max_unavailable = declared.update.max_unavailable;
-        let serving: BTreeSet<u32> =
+        let serving: BTreeSet<ReplicaIndex> =
             endpoints(&self.state, &self.seen, service).endpoints.iter().map(|endpoint| endpoint.index).collect();
         let taken = indexes.iter().filter(|index| serving.contains(index)).count();
         let left = serving.len() - taken;
@@ -316,7 +316,7 @@ impl World {
 
     /// Returns the indexes that a service should have. For a daemon, these are its replicas on nodes that are not lost;
     /// `None` unless every ready node has one and every draining node has none.
-    fn wanted(&self, service: &ServiceName) -> Option<Vec<u32>> {
+    fn wanted(&self, service: &ServiceName) -> Option<Vec<ReplicaIndex>> {
         let spec = self.state.spec.as_ref()?;
         let declared = &spec.services[service];
         if !declared.daemon {
@@ -332,8 +332,9 @@ impl World {
                 None => here == 0,
             }
         });
-        let there =
-            |(index, assignment): (u32, &Assignment)| (!self.state.nodes[&assignment.node].lost).then_some(index);
+        let there = |(index, assignment): (ReplicaIndex, &Assignment)| {
+            (!self.state.nodes[&assignment.node].lost).then_some(index)
+        };
         as_it_should.then(|| placed().filter_map(there).collect())
     }
 
@@ -346,7 +347,11 @@ impl World {
         for service in spec.services.keys() {
             let target = self.state.services[service].target;
             let Some(indexes) = self.wanted(service) else { return false };
-            wanted.extend(indexes.into_iter().map(|index| (ReplicaId::new(service.clone(), index), target)));
+            wanted.extend(
+                indexes
+                    .into_iter()
+                    .map(|index| (ReplicaId::new(service.clone(), ReplicaIndex::new(index.get())), target)),
+            );
         }
         let mut running = 0;
         let as_wanted = self.agents.iter().all(|(node, agent)| {

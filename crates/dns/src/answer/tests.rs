@@ -5,6 +5,7 @@ use domain::base::name::Name as Domain;
 use domain::rdata::AllRecordData;
 use icefield_plan::Endpoint;
 use icefield_spec::Name as Label;
+use icefield_spec::ReplicaIndex;
 use proptest::prelude::*;
 
 use super::*;
@@ -15,7 +16,13 @@ fn label(text: &str) -> Label {
 
 fn endpoint(index: u32, address: &str) -> Endpoint {
     let ports = BTreeMap::from([(label("http"), 8000 + u16::try_from(index).unwrap())]);
-    Endpoint { index, node: label("n1"), address: address.into(), ports, protocols: BTreeMap::new() }
+    Endpoint {
+        index: ReplicaIndex::new(index),
+        node: label("n1"),
+        address: address.into(),
+        ports,
+        protocols: BTreeMap::new(),
+    }
 }
 
 fn zone(replicas: u32) -> Zone {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_spec::{InvalidReference, Run, ServiceName, Unit, expand};
+use icefield_spec::{InvalidReference, ReplicaIndex, Run, ServiceName, Unit, expand};
 
 use super::word::is_plain_path;
 use crate::EmitError;
@@ -21,7 +21,7 @@ pub(super) const NIX_PATH: &str =
 /// Programs without a plain absolute path are started by `env`, because systemd would not search the unit's own path.
 pub(super) fn argv(
     service: &ServiceName,
-    index: u32,
+    index: ReplicaIndex,
     unit: &Unit,
     system: &str,
     variables: &BTreeMap<String, String>,
@@ -59,12 +59,12 @@ pub(super) fn workdir(
 }
 
 /// Returns the command that removes the remains of a container.
-pub(super) fn remove_container(service: &ServiceName, index: u32) -> Vec<String> {
+pub(super) fn remove_container(service: &ServiceName, index: ReplicaIndex) -> Vec<String> {
     let words = ["/usr/bin/env", "podman", "rm", "--force", "--ignore"];
     words.map(str::to_owned).into_iter().chain([container_name(service, index)]).collect()
 }
 
-fn container_name(service: &ServiceName, index: u32) -> String {
+fn container_name(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("icefield-{}-{index}", service.file_name())
 }
 
@@ -72,7 +72,7 @@ fn container_name(service: &ServiceName, index: u32) -> String {
 /// affect podman. The container stays in the unit's control group, so that the unit's limits apply to it.
 fn podman(
     service: &ServiceName,
-    index: u32,
+    index: ReplicaIndex,
     unit: &Unit,
     image: &str,
     variables: &BTreeMap<String, String>,

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use icefield_plan::NodePlan;
-use icefield_spec::{ServiceName, VolumeSource};
+use icefield_spec::{ReplicaIndex, ServiceName, VolumeSource};
 
 /// Returns the name that systemd requires for the unit of a mount at `folder`.
 pub(super) fn name(folder: &str) -> String {
@@ -21,7 +21,13 @@ pub(super) fn name(folder: &str) -> String {
     format!("{name}.mount")
 }
 
-pub(super) fn text(plan: &NodePlan, service: &ServiceName, index: u32, folder: &str, source: &VolumeSource) -> String {
+pub(super) fn text(
+    plan: &NodePlan,
+    service: &ServiceName,
+    index: ReplicaIndex,
+    folder: &str,
+    source: &VolumeSource,
+) -> String {
     let mut out = format!("# Made by Icefield from the cluster \"{}\"; edits are lost.\n", plan.cluster);
     if let VolumeSource::Rbd { .. } = source {
         out.push_str("# The device is there once the image is mapped: see rbdmap.service of Ceph.\n");

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use icefield_plan::NodePlan;
-use icefield_spec::{Run, Unit, credential_name};
+use icefield_spec::{ReplicaIndex, Run, Unit, credential_name};
 
 use super::{command, job_unit, restart, word};
 use crate::EmitError;
@@ -15,7 +15,7 @@ use crate::{files, secrets, surroundings, volumes};
 pub(super) fn text(
     plan: &NodePlan,
     service: &ServiceRevision<'_>,
-    index: u32,
+    index: ReplicaIndex,
     replica: &Replica<'_>,
 ) -> Result<String, EmitError> {
     let ServiceRevision { service: name, revision, unit, .. } = *service;
@@ -107,7 +107,7 @@ pub(super) fn text(
 fn process(
     out: &mut String,
     service: &ServiceRevision<'_>,
-    index: u32,
+    index: ReplicaIndex,
     replica: &Replica<'_>,
 ) -> Result<(), EmitError> {
     let unit = service.unit;

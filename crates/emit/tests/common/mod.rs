@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use icefield_emit::{Target, Tree, emit};
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_plan::{Fleet, NodePlan, PlannedUnit, compile, units_of};
-use icefield_spec::{ReplicaContext, Spec, expand, replica_variables};
+use icefield_spec::{ReplicaContext, ReplicaIndex, Spec, expand, replica_variables};
 use serde_json::json;
 
 /// Reports that a test is skipped, with the reason.
@@ -150,7 +150,7 @@ pub(crate) fn plans(spec: &Spec) -> Vec<NodePlan> {
                 None if is_old => old,
                 None => spec.services[*service].revision(),
             };
-            (ReplicaId::new(name(service), *index), Assignment { node: name(node), revision, ports })
+            (ReplicaId::new(name(service), ReplicaIndex::new(*index)), Assignment { node: name(node), revision, ports })
         })
         .collect();
     compile(&Fleet { spec, units: &units, addresses: &BTreeMap::new() }, &placement)
@@ -204,7 +204,7 @@ pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec
         .to_string(),
     );
     let assignment = Assignment { node: name("n"), revision: spec.services["s"].revision(), ports: BTreeMap::new() };
-    let placement: Placement = [(ReplicaId::new(name("s"), 0), assignment)].into_iter().collect();
+    let placement: Placement = [(ReplicaId::new(name("s"), ReplicaIndex::new(0)), assignment)].into_iter().collect();
     let plans = compile(
         &Fleet { spec: &spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() },
         &placement,

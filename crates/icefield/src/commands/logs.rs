@@ -6,7 +6,7 @@ use console::Color;
 use futures_util::{StreamExt as _, stream};
 use icefield_api::{JobStatus, SCHEMA};
 use icefield_client::{Client, ClientError, LogRequest, LogStream};
-use icefield_spec::{Name, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 use regex::bytes::Regex;
 use serde_json::json;
 use tokio::time::sleep;
@@ -96,7 +96,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &LogsArgs) -> Result<u8, Com
 /// A replica, and its node if that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
-    index: u32,
+    index: ReplicaIndex,
     node: Option<Name>,
     /// True if the replica no longer runs there.
     has_ended: bool,
@@ -107,7 +107,7 @@ struct LogsReader<'a> {
     client: Client,
     service: ServiceName,
     /// The replica that the user asked for.
-    index: Option<u32>,
+    index: Option<ReplicaIndex>,
     arguments: &'a LogsArgs,
     began: Timestamp,
     /// All logs that were opened.
@@ -308,7 +308,7 @@ impl LogsReader<'_> {
         Ok(())
     }
 
-    fn unreadable(&self, index: u32, error: ClientError) -> CommandError {
+    fn unreadable(&self, index: ReplicaIndex, error: ClientError) -> CommandError {
         let is_named = self.index.is_some();
         let error = CommandError::from(error);
         if is_named { error } else { error.cause(format!("so the output of {}/{index} is missing", self.service)) }
@@ -342,7 +342,7 @@ impl LogsReader<'_> {
         if self.has_several {
             let node = place.node.as_ref().filter(|_| place.has_ended);
             let name = node.map_or_else(|| replica.clone(), |node| format!("{replica}@{node}"));
-            head += &format!("{} ", style(name).fg(COLOURS[place.index as usize % COLOURS.len()]));
+            head += &format!("{} ", style(name).fg(COLOURS[place.index.get() as usize % COLOURS.len()]));
         }
         output::program_line(&head, &line.text)
     }

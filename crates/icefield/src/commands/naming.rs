@@ -3,18 +3,18 @@
 use icefield_api::ErrorCode;
 use icefield_client::{Client, ClientError};
 use icefield_placement::{InvalidReplica, ReplicaId};
-use icefield_spec::{InvalidName, ServiceName};
+use icefield_spec::{InvalidName, ReplicaIndex, ServiceName};
 
 use crate::command_error::CommandError;
 
 /// Splits an argument into the name of a service or job and the index of a replica. A last part that is a number is an
 /// index: no service of a namespace is called like that.
-pub(crate) fn service_or_replica(text: &str) -> Result<(ServiceName, Option<u32>), CommandError> {
+pub(crate) fn service_or_replica(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), CommandError> {
     split(text).map_err(|reason| CommandError::new("which service or replica?").cause(reason))
 }
 
 /// Does the same as [`service_or_replica`], with the error as a text.
-pub(crate) fn split(text: &str) -> Result<(ServiceName, Option<u32>), String> {
+pub(crate) fn split(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), String> {
     let last = text.rsplit_once('/').map_or("", |(_, last)| last);
     if !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()) {
         let replica: ReplicaId = text.parse().map_err(|error: InvalidReplica| error.to_string())?;
@@ -55,8 +55,8 @@ mod tests {
         assert_eq!(of("7"), Some(("7".into(), None)));
         assert_eq!(of("shop/web"), Some(("shop/web".into(), None)));
         assert_eq!(of("shop/3d"), Some(("shop/3d".into(), None)));
-        assert_eq!(of("web/3"), Some(("web".into(), Some(3))));
-        assert_eq!(of("shop/web/3"), Some(("shop/web".into(), Some(3))));
+        assert_eq!(of("web/3"), Some(("web".into(), Some(ReplicaIndex::new(3)))));
+        assert_eq!(of("shop/web/3"), Some(("shop/web".into(), Some(ReplicaIndex::new(3)))));
         for bad in ["", "web/", "/3", "shop/web/x", "a/b/c/3", "web/99999999999"] {
             assert_eq!(of(bad), None, "{bad}");
         }

@@ -110,7 +110,7 @@ fn candidates(state: &mut State, group: &Group, trial: &Trial) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Bytes, Condition, Cpu};
+    use icefield_spec::{Bytes, Condition, Cpu, ReplicaIndex};
 
     use super::*;
     use crate::examples::{three, with};
@@ -133,7 +133,10 @@ mod tests {
         fleet.add_service("comes", [comes]);
         let mut state = fleet.engine().build();
         state.begin();
-        let key = |service| ReplicaKey { service: state.world.find_service(&name(service)).unwrap(), index: 0 };
+        let key = |service| ReplicaKey {
+            service: state.world.find_service(&name(service)).unwrap(),
+            index: ReplicaIndex::new(0),
+        };
         let (stays, goes, comes) = (key("stays"), key("goes"), key("comes"));
         assert!(place_all(&mut state, &[comes], &[stays, goes]));
         let node = |key| state.spot(key).map(|spot| state.world.name(spot.node).as_str());

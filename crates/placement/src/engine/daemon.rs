@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Name, Privilege, Rules, ServiceName};
+use icefield_spec::{Name, Privilege, ReplicaIndex, Rules, ServiceName};
 
 use super::Engine;
 use crate::{Acceptance, Host};
@@ -17,7 +17,7 @@ impl Engine {
         rules: &Rules,
         driver: Option<&str>,
         privileges: &[Privilege],
-    ) -> BTreeMap<u32, Name> {
+    ) -> BTreeMap<ReplicaIndex, Name> {
         let matches = |host: &Host| {
             matches(host, rules)
                 && driver.is_none_or(|driver| host.has_driver(driver))
@@ -36,10 +36,10 @@ impl Engine {
         let further = self.hosts.values().filter(|host| takes(host) && !served.contains(&host.name));
         let mut index = 0;
         for host in further {
-            while ties.contains_key(&index) {
+            while ties.contains_key(&ReplicaIndex::new(index)) {
                 index += 1;
             }
-            ties.insert(index, host.name.clone());
+            ties.insert(ReplicaIndex::new(index), host.name.clone());
         }
         ties
     }

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_spec::{Name, PortClaim, ServiceName};
+use icefield_spec::{Name, PortClaim, ReplicaIndex, ServiceName};
 
 use super::compile::compile;
 use super::id::{NodeId, ReplicaKey};
@@ -69,7 +69,7 @@ impl State {
     }
 
     /// Updates the place of a replica from `current`.
-    pub(crate) fn set_replica(&mut self, service: &ServiceName, index: u32, current: &Placement) {
+    pub(crate) fn set_replica(&mut self, service: &ServiceName, index: ReplicaIndex, current: &Placement) {
         let Some(service) = self.world.find_service(service) else { return };
         let key = ReplicaKey { service, index };
         if self.world.service(service).replica(index).is_some() {

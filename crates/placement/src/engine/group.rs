@@ -1,7 +1,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use icefield_spec::{IMPLIED_LABELS, Layout, Port, PortClaim};
+use icefield_spec::{IMPLIED_LABELS, Layout, Port, PortClaim, ReplicaIndex};
 
 use super::id::{NodeId, QuotaId, ServiceId};
 use super::resource::Amounts;
@@ -68,7 +68,7 @@ impl Group {
     }
 
     /// True if only other replicas keep this one from being placed: the quota allows it, and an empty node could hold it.
-    pub(crate) fn is_blocked_by_others(&self, state: &State, index: u32) -> bool {
+    pub(crate) fn is_blocked_by_others(&self, state: &State, index: ReplicaIndex) -> bool {
         let within = |node: &NodeId| self.need.iter().zip(state.world.limits(*node)).all(|(need, limit)| need <= limit);
         let may_be = |node: &NodeId| self.tied_to(state, index).is_none_or(|tie| tie == *node) && within(node);
         self.quota_left(state) > 0
@@ -76,7 +76,7 @@ impl Group {
     }
 
     /// Returns the node that a replica is tied to, if there is one. The id matches no node if the node is unknown.
-    pub(crate) fn tied_to(&self, state: &State, index: u32) -> Option<NodeId> {
+    pub(crate) fn tied_to(&self, state: &State, index: ReplicaIndex) -> Option<NodeId> {
         let tie = self.demand.ties.get(&index)?;
         Some(state.world.find_node(tie).unwrap_or(NodeId(u32::MAX)))
     }

@@ -1,3 +1,5 @@
+use icefield_spec::ReplicaIndex;
+
 /// Defines id types: numbers that stand for names while an engine works. They are positions in the state's vectors.
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
@@ -41,5 +43,5 @@ impl ResourceId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaKey {
     pub(crate) service: ServiceId,
-    pub(crate) index: u32,
+    pub(crate) index: ReplicaIndex,
 }

@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use icefield_spec::ReplicaIndex;
+
 use super::departure::{Departure, Departures};
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey, ServiceId};
@@ -34,18 +36,19 @@ pub(crate) fn place(state: &mut State, departures: &mut Departures) {
 }
 
 fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut Departures) {
-    let mut groups: BTreeMap<(ServiceId, u32), Vec<u32>> = BTreeMap::new();
+    let mut groups: BTreeMap<(ServiceId, u32), Vec<ReplicaIndex>> = BTreeMap::new();
     let mut order: BTreeSet<(Urgency, ServiceId, u32)> = BTreeSet::new();
     let mut choices = Choices::default();
-    let mut add = |state: &State, order: &mut BTreeSet<_>, groups: &mut BTreeMap<_, Vec<u32>>, key: ReplicaKey| {
-        let service = state.world.service(key.service);
-        let Some(group) = service.replica(key.index).map(|replica| replica.group) else { return };
-        let indexes = groups.entry((key.service, group)).or_insert_with(|| {
-            order.insert((Urgency::new(state, &service.groups[group as usize], &mut choices), key.service, group));
-            Vec::new()
-        });
-        indexes.push(key.index);
-    };
+    let mut add =
+        |state: &State, order: &mut BTreeSet<_>, groups: &mut BTreeMap<_, Vec<ReplicaIndex>>, key: ReplicaKey| {
+            let service = state.world.service(key.service);
+            let Some(group) = service.replica(key.index).map(|replica| replica.group) else { return };
+            let indexes = groups.entry((key.service, group)).or_insert_with(|| {
+                order.insert((Urgency::new(state, &service.groups[group as usize], &mut choices), key.service, group));
+                Vec::new()
+            });
+            indexes.push(key.index);
+        };
     for key in pending {
         add(state, &mut order, &mut groups, key);
     }
@@ -79,7 +82,7 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut 
 }
 
 /// Tries the groups again, since later placements or evictions may have made room, until nothing changes any more.
-fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<u32>)>) {
+fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<ReplicaIndex>)>) {
     let mut any = true;
     while std::mem::take(&mut any) {
         for (group, indexes) in &mut groups {
@@ -94,12 +97,12 @@ fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<u32>)>) {
 }
 
 /// Places the replicas `indexes` of `group`. Returns the indexes that found no place.
-fn place_group(state: &mut State, group: &Arc<Group>, indexes: Vec<u32>) -> Vec<u32> {
+fn place_group(state: &mut State, group: &Arc<Group>, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaIndex> {
     for rule in &group.hard {
         rule.prepare(state);
     }
-    let key = |index: u32| ReplicaKey { service: group.service, index };
-    let (tied, free): (Vec<u32>, Vec<u32>) =
+    let key = |index: ReplicaIndex| ReplicaKey { service: group.service, index };
+    let (tied, free): (Vec<ReplicaIndex>, Vec<ReplicaIndex>) =
         indexes.into_iter().partition(|index| group.demand.ties.contains_key(index));
     let mut left = Vec::new();
     for index in tied {
@@ -126,6 +129,6 @@ fn place_group(state: &mut State, group: &Arc<Group>, indexes: Vec<u32>) -> Vec<
 }
 
 /// Returns the node that a replica is tied to, if that node is known.
-pub(super) fn tie_of(state: &State, group: &Group, index: u32) -> Option<NodeId> {
+pub(super) fn tie_of(state: &State, group: &Group, index: ReplicaIndex) -> Option<NodeId> {
     state.world.find_node(group.demand.ties.get(&index)?)
 }

@@ -105,10 +105,10 @@ impl PortSet {
 mod tests {
     use super::*;
     use crate::engine::ServiceId;
-    use icefield_spec::Port;
+    use icefield_spec::{Port, ReplicaIndex};
     use proptest::prelude::*;
 
-    const OWNER: ReplicaKey = ReplicaKey { service: ServiceId(0), index: 0 };
+    const OWNER: ReplicaKey = ReplicaKey { service: ServiceId(0), index: ReplicaIndex::new(0) };
 
     proptest! {
         #[test]

@@ -1,6 +1,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use icefield_spec::ReplicaIndex;
+
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::place::tie_of;
@@ -18,7 +20,7 @@ struct EvictionCost {
 
 /// Places the replicas `indexes` of `group` by evicting others of lower priority, at the least cost. Returns the evicted
 /// replicas.
-pub(super) fn make_room(state: &mut State, group: &Group, indexes: Vec<u32>) -> Vec<ReplicaKey> {
+pub(super) fn make_room(state: &mut State, group: &Group, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaKey> {
     let mut evicted = Vec::new();
     let mut free = Vec::new();
     for index in indexes {
@@ -90,7 +92,7 @@ fn eviction_cost(state: &mut State, group: &Group, node: NodeId) -> Option<Evict
 
 /// Places a replica of `group` on `node` and returns the replicas that were evicted for it. Returns `None` if the node cannot
 /// admit it.
-fn evict_and_place(state: &mut State, group: &Group, index: u32, node: NodeId) -> Option<Vec<ReplicaKey>> {
+fn evict_and_place(state: &mut State, group: &Group, index: ReplicaIndex, node: NodeId) -> Option<Vec<ReplicaKey>> {
     let mark = state.mark();
     let Some(victims) = evict_lower(state, group, node) else {
         state.undo_to(mark);
@@ -139,6 +141,7 @@ fn evict_lower(state: &mut State, group: &Group, node: NodeId) -> Option<Vec<Rep
 #[cfg(test)]
 mod tests {
     use icefield_spec::Cpu;
+    use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
     use crate::examples::{solved, three, with};
@@ -148,7 +151,7 @@ mod tests {
         let mut fleet = three();
         let sized = |priority, count: u32, cpu| {
             with(|demand| {
-                (demand.priority, demand.indexes) = (priority, (0..count).collect());
+                (demand.priority, demand.indexes) = (priority, ReplicaIndex::first(count).collect());
                 demand.cpu = Cpu::from_millis(cpu);
             })
         };

@@ -58,7 +58,7 @@ impl Report<'_> {
                 let replicas = service.replicas.len();
                 match unavailable {
                     Some(reason) => reason,
-                    None if id.index as usize >= replicas => format!("scaled down to {replicas}"),
+                    None if id.index.get() as usize >= replicas => format!("scaled down to {replicas}"),
                     None => format!("replica {} is no longer needed", id.index),
                 }
             }
@@ -164,7 +164,7 @@ fn replacement(before: &Assignment, after: &Assignment, host: Option<&Host>) -> 
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Port;
+    use icefield_spec::{Port, ReplicaIndex};
     use insta::assert_snapshot;
 
     use crate::examples::{solved, spread, three, with};
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn replicas_that_are_no_longer_needed_leave() {
         let mut fleet = three();
-        fleet.add_service("web", [with(|web| web.indexes = vec![1])]);
+        fleet.add_service("web", [with(|web| web.indexes = vec![ReplicaIndex::new(1)])]);
         fleet.put("web/0", "n1", "one", &[]).put("web/1", "n2", "one", &[]).put("web/2", "n3", "one", &[]);
         fleet.put("old/0", "n1", "one", &[]);
         assert_snapshot!(solved(&fleet), @"

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 
 use super::group::Group;
 use super::id::{NodeId, ServiceId};
@@ -26,7 +26,7 @@ pub(crate) struct Service {
 /// A replica that is wanted.
 #[derive(Debug, Clone)]
 pub(crate) struct Replica {
-    pub(crate) index: u32,
+    pub(crate) index: ReplicaIndex,
     /// The position of the replica's group among those of its service.
     pub(crate) group: u32,
     /// The replica's node in the real placement, which the working copy may differ from during a decision.
@@ -77,27 +77,32 @@ impl Service {
     }
 
     /// Returns the position of the replica with this index in `replicas`.
-    pub(crate) fn position(&self, index: u32) -> Option<usize> {
-        let guess = index as usize;
+    pub(crate) fn position(&self, index: ReplicaIndex) -> Option<usize> {
+        let guess = index.get() as usize;
         if self.replicas.get(guess).is_some_and(|replica| replica.index == index) {
             return Some(guess);
         }
         self.replicas.binary_search_by_key(&index, |replica| replica.index).ok()
     }
 
-    pub(crate) fn replica(&self, index: u32) -> Option<&Replica> {
+    pub(crate) fn replica(&self, index: ReplicaIndex) -> Option<&Replica> {
         self.position(index).map(|at| &self.replicas[at])
     }
 
-    pub(crate) fn replica_mut(&mut self, index: u32) -> Option<&mut Replica> {
+    pub(crate) fn replica_mut(&mut self, index: ReplicaIndex) -> Option<&mut Replica> {
         self.position(index).map(|at| &mut self.replicas[at])
     }
 
     /// Returns the replicas that `demands` ask for, sorted by index. If two demands ask for the same index, the first one gets it.
     pub(crate) fn wanted(demands: &[Arc<Demand>]) -> Vec<Replica> {
         let all = demands.iter().enumerate().flat_map(|(group, demand)| {
-            let replica =
-                move |index: &u32| Replica { index: *index, group: group as u32, home: None, spot: None, slot: 0 };
+            let replica = move |index: &ReplicaIndex| Replica {
+                index: *index,
+                group: group as u32,
+                home: None,
+                spot: None,
+                slot: 0,
+            };
             demand.indexes.iter().map(replica)
         });
         let mut replicas: Vec<Replica> = all.collect();

@@ -1,7 +1,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 
 use super::departure::{Departure, Departures};
 use super::id::{NodeId, ReplicaKey, ServiceId};
@@ -55,7 +55,7 @@ pub(crate) fn settle(state: &mut State, current: &Placement, departures: &mut De
 struct Suspect {
     priority: Reverse<i32>,
     outdated: bool,
-    index: u32,
+    index: ReplicaIndex,
     service: ServiceName,
     key: ReplicaKey,
 }

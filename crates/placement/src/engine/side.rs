@@ -37,7 +37,7 @@ impl Side {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Spread;
+    use icefield_spec::{ReplicaIndex, Spread};
 
     use crate::examples::{spread, three, with};
     use crate::fleet::Fleet;
@@ -45,7 +45,7 @@ mod tests {
     /// Returns the number of replicas with these indexes on each node after solving.
     fn counts(fleet: &Fleet, indexes: std::ops::Range<u32>) -> Vec<usize> {
         let after = fleet.after(&fleet.solve()).placement;
-        let on = |node| after.iter().filter(|(id, at)| indexes.contains(&id.index) && at.node == node).count();
+        let on = |node| after.iter().filter(|(id, at)| indexes.contains(&id.index.get()) && at.node == node).count();
         fleet.hosts.keys().map(|node| on(node.clone())).collect()
     }
 
@@ -58,11 +58,11 @@ mod tests {
         }
         let even = Spread { max_skew: Some(1), ..Spread::over("zone") };
         let own = with(|web| {
-            web.indexes = (0..4).collect();
+            web.indexes = ReplicaIndex::first(4).collect();
             web.rules.spread = vec![even.clone()];
         });
         let beside = with(|web| {
-            (web.indexes, web.beside) = ((4..8).collect(), true);
+            (web.indexes, web.beside) = ((4..8).map(ReplicaIndex::new).collect(), true);
             web.rules.spread = vec![even];
         });
         fleet.add_service("web", [own.clone(), beside]);
@@ -70,7 +70,7 @@ mod tests {
         assert_eq!(counts(&fleet, 0..4), [2, 2, 0]);
         let one = |indexes: std::ops::Range<u32>, beside| {
             with(|web| {
-                (web.indexes, web.beside) = (indexes.collect(), beside);
+                (web.indexes, web.beside) = (indexes.map(ReplicaIndex::new).collect(), beside);
                 web.rules.spread = vec![spread("node", Some(1))];
             })
         };

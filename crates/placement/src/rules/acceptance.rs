@@ -68,6 +68,7 @@ impl Hard for AcceptanceRule {
 
 #[cfg(test)]
 mod tests {
+    use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
     use crate::Acceptance;
@@ -116,8 +117,13 @@ mod tests {
     fn tied_replicas_keep_their_place_on_a_lost_node() {
         let mut fleet = three();
         let tied = |db: &mut crate::Demand| {
-            db.indexes = vec![0, 1, 2];
-            db.ties = [(0, name("n1")), (1, name("n1")), (2, name("n2"))].into();
+            db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();
+            db.ties = [
+                (ReplicaIndex::new(0), name("n1")),
+                (ReplicaIndex::new(1), name("n1")),
+                (ReplicaIndex::new(2), name("n2")),
+            ]
+            .into();
             db.survives_loss = true;
         };
         fleet.add_service("db", [with(tied)]).add_service("web", [demand(1)]);

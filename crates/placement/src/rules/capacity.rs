@@ -90,7 +90,7 @@ impl Hard for Capacity {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Amount, Bytes, Cpu};
+    use icefield_spec::{Amount, Bytes, Cpu, ReplicaIndex};
     use insta::assert_snapshot;
 
     use crate::examples::{solved, three, with};
@@ -101,7 +101,10 @@ mod tests {
         fleet.add_service("a", [with(|a| a.cpu = Cpu::from_millis(5000))]);
         fleet.add_service("b", [with(|b| b.memory = Bytes::new(9_000_000_000))]);
         fleet.add_service("c", [with(|c| (c.cpu, c.memory) = (Cpu::from_millis(5000), Bytes::new(9_000_000_000)))]);
-        fleet.add_service("d", [with(|d| (d.indexes, d.cpu) = ((0..4).collect(), Cpu::from_millis(3900)))]);
+        fleet.add_service(
+            "d",
+            [with(|d| (d.indexes, d.cpu) = (ReplicaIndex::first(4).collect(), Cpu::from_millis(3900)))],
+        );
         assert_snapshot!(solved(&fleet), @"
         d/0 → n1: new replica
         d/1 → n2: new replica
@@ -126,7 +129,7 @@ mod tests {
         fleet.add_service(
             "ml",
             [with(|ml| {
-                ml.indexes = vec![0, 1];
+                ml.indexes = [0, 1].map(ReplicaIndex::new).into();
                 ml.resources.insert("gpu".into(), Amount::Count(1));
             })],
         );

@@ -43,6 +43,7 @@ impl Hard for Driver {
 mod tests {
     use std::collections::BTreeSet;
 
+    use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
     use crate::examples::{solved, three, with};
@@ -56,7 +57,7 @@ mod tests {
         fleet.host("n3").drivers = drivers(&["exec", "nix"]);
         let needs = |index: u32| {
             with(|demand| {
-                demand.indexes = vec![index];
+                demand.indexes = vec![ReplicaIndex::new(index)];
                 demand.driver = Some("nixos".into());
                 demand.one_per_node = true;
             })

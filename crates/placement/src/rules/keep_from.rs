@@ -91,7 +91,7 @@ impl Hard for KeepFrom {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Affinity;
+    use icefield_spec::{Affinity, ReplicaIndex};
     use insta::assert_snapshot;
 
     use crate::examples::{solved, three, with};
@@ -105,7 +105,7 @@ mod tests {
         fleet.add_service(
             "db",
             [with(|db| {
-                db.indexes = vec![0, 1, 2];
+                db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();
                 db.rules.keep_from = from("batch", "zone");
                 db.rules.keep_from.extend(from("db", "node"));
             })],

@@ -57,7 +57,7 @@ impl Hard for KeepWith {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Affinity;
+    use icefield_spec::{Affinity, ReplicaIndex};
     use insta::assert_snapshot;
 
     use crate::Acceptance;
@@ -71,7 +71,7 @@ mod tests {
         fleet.add_service(
             "api",
             [with(|api| {
-                api.indexes = vec![0, 1];
+                api.indexes = [0, 1].map(ReplicaIndex::new).into();
                 api.rules.keep_with = near("zone");
             })],
         );
@@ -113,7 +113,7 @@ mod tests {
         fleet.add_service(
             "job",
             [with(|job| {
-                job.indexes = vec![0, 1, 2, 3];
+                job.indexes = [0, 1, 2, 3].map(ReplicaIndex::new).into();
                 job.rules.keep_with = vec![Affinity { service: name("job"), label: "zone".into() }];
             })],
         );

@@ -150,7 +150,7 @@ impl Hard for MaxSkew {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Condition, Cpu, Spread};
+    use icefield_spec::{Condition, Cpu, ReplicaIndex, Spread};
     use insta::assert_snapshot;
 
     use crate::examples::{counts, prefer, solved, three, with};
@@ -159,7 +159,7 @@ mod tests {
     fn no_domain_runs_ahead() {
         let mut fleet = three();
         let mut web = with(|web| {
-            web.indexes = (0..6).collect();
+            web.indexes = ReplicaIndex::first(6).collect();
             web.rules.spread = vec![Spread { max_skew: Some(2), weight: Some(0), ..Spread::over("zone") }];
             web.rules.prefer = vec![prefer("zone", "a", 50)];
         });

@@ -95,7 +95,7 @@ impl Hard for MinDomains {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Spread;
+    use icefield_spec::{ReplicaIndex, Spread};
     use insta::assert_snapshot;
 
     use crate::examples::{counts, prefer, solved, three, with};
@@ -104,7 +104,7 @@ mod tests {
     fn a_service_is_in_enough_domains() {
         let mut fleet = three();
         let mut web = with(|web| {
-            web.indexes = (0..4).collect();
+            web.indexes = ReplicaIndex::first(4).collect();
             web.rules.spread = vec![Spread { min_domains: Some(2), weight: Some(0), ..Spread::over("zone") }];
             web.rules.prefer = vec![prefer("node", "n1", 50)];
         });
@@ -115,7 +115,7 @@ mod tests {
         }
         assert_snapshot!(solved(&fleet), @"web/3 n2 → n3: too many replicas are in zone a");
         web.rules.spread[0].min_domains = Some(3);
-        web.indexes = vec![0, 1];
+        web.indexes = [0, 1].map(ReplicaIndex::new).into();
         fleet.add_service("web", [web]);
         assert_snapshot!(solved(&fleet), @"
         web/0 leaves n2: too many replicas are in zone a, and no other node can take it

@@ -46,6 +46,7 @@ impl Hard for OnePerNode {
 
 #[cfg(test)]
 mod tests {
+    use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
     use crate::examples::{solved, three};
@@ -65,7 +66,7 @@ mod tests {
           one per node excludes 3 (n1 n2 n3): add a node like n1
         ");
         single.rules.require.insert("node".into(), icefield_spec::Condition::one_of(["n2"]));
-        single.indexes = vec![0, 1];
+        single.indexes = [0, 1].map(ReplicaIndex::new).into();
         fleet.add_service("single", [single]).put("single/0", "n2", "one", &[]).put("single/1", "n2", "one", &[]);
         assert_snapshot!(solved(&fleet), @"
         single/1 leaves n2: n2 already runs single/0, and no other node can take it

@@ -76,7 +76,7 @@ impl Hard for Quota {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Cpu, Quota};
+    use icefield_spec::{Cpu, Quota, ReplicaIndex};
     use insta::assert_snapshot;
 
     use crate::examples::{solved, three, with};
@@ -87,7 +87,7 @@ mod tests {
         let mut fleet = three();
         let service = || {
             with(|own| {
-                own.indexes = vec![0, 1];
+                own.indexes = [0, 1].map(ReplicaIndex::new).into();
                 own.namespace = Some(name("team"));
             })
         };

@@ -38,6 +38,7 @@ impl Hard for Tie {
 
 #[cfg(test)]
 mod tests {
+    use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
     use crate::Acceptance;
@@ -50,8 +51,8 @@ mod tests {
         fleet.add_service(
             "db",
             [with(|db| {
-                db.indexes = vec![0, 1, 2];
-                db.ties = [(0, name("n3")), (1, name("n9"))].into();
+                db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();
+                db.ties = [(ReplicaIndex::new(0), name("n3")), (ReplicaIndex::new(1), name("n9"))].into();
             })],
         );
         fleet.put("db/0", "n1", "one", &[]);

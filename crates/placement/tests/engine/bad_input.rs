@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
 use icefield_placement::Acceptance;
-use icefield_spec::{Bytes, Cpu, Port, Prefer, Revision, Spread};
+use icefield_spec::{Bytes, Cpu, Port, Prefer, ReplicaIndex, Revision, Spread};
 
 use crate::fleet::{Fleet, demand, host, ports};
 
@@ -48,7 +48,7 @@ fn the_largest_numbers_do_not_overflow() {
     }
     let mut huge = demand(5);
     (huge.cpu, huge.memory) = (Cpu::from_millis(u64::MAX), Bytes::new(u64::MAX - 1));
-    huge.indexes.push(u32::MAX);
+    huge.indexes.push(ReplicaIndex::new(u32::MAX));
     huge.rules.prefer = vec![Prefer { label: "zone".into(), value: "a".into(), weight: i32::MIN }; 100_000];
     huge.rules.spread = vec![Spread { max: Some(u32::MAX), ..Spread::over("zone") }; 50];
     fleet.add_service("huge", [huge]);
@@ -82,12 +82,12 @@ fn indexes_that_are_repeated_or_disordered_count_once() {
     let mut fleet = Fleet::default();
     fleet.add_host(host("n1", &[]));
     let (mut first, mut second) = (demand(0), demand(0));
-    first.indexes = vec![4, 1, 4];
-    (second.indexes, second.revision) = (vec![1, 2], Revision::of("two"));
+    first.indexes = [4, 1, 4].map(ReplicaIndex::new).into();
+    (second.indexes, second.revision) = ([1, 2].map(ReplicaIndex::new).into(), Revision::of("two"));
     fleet.add_service("web", [first.clone(), second]);
     let placement = fleet.after(&fleet.solve()).placement;
     let web: Vec<_> = placement.service("web").map(|(index, at)| (index, at.revision == first.revision)).collect();
-    assert_eq!(web, [(1, true), (2, false), (4, true)]);
+    assert_eq!(web, [(1, true), (2, false), (4, true)].map(|(index, flag)| (ReplicaIndex::new(index), flag)));
 }
 
 #[test]

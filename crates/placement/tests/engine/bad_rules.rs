@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use icefield_placement::{Assignment, Balance, Demand, Host, Weight};
-use icefield_spec::{Affinity, Amount, Bytes, Condition, Cpu, Quota, Spread};
+use icefield_spec::{Affinity, Amount, Bytes, Condition, Cpu, Quota, ReplicaIndex, Spread};
 
 use crate::fleet::{Fleet, demand, host, name};
 
@@ -177,7 +177,10 @@ fn extreme_weights() {
 #[test]
 fn ties_to_nodes_that_are_not_there() {
     let mut fleet = three();
-    fleet.add_service("db", [with(|db| db.ties = [(0, name("n9")), (77, name("n1"))].into())]);
+    fleet.add_service(
+        "db",
+        [with(|db| db.ties = [(ReplicaIndex::new(0), name("n9")), (ReplicaIndex::new(77), name("n1"))].into())],
+    );
     fleet.put("db/0", "n8", "one", &[]);
     assert_eq!(outcome(&fleet), (2, vec!["give up its data on n9".into()]));
     let at = Assignment { node: name("n9"), revision: demand(1).revision, ports: Default::default() };

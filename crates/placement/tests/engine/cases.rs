@@ -7,7 +7,7 @@ mod rules;
 mod step;
 
 use icefield_placement::{Assignment, Demand, Placement, ReplicaId};
-use icefield_spec::{Name, Quota, Revision};
+use icefield_spec::{Name, Quota, ReplicaIndex, Revision};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -75,7 +75,7 @@ fn demands() -> impl Strategy<Value = Vec<Demand>> {
     vec(demand::demand(), 1..=2).prop_map(|mut demands| {
         // The two demands may have only the index 3 in common.
         if let [first, second] = &mut demands[..] {
-            second.indexes.retain(|index| *index == 3 || !first.indexes.contains(index));
+            second.indexes.retain(|index| *index == ReplicaIndex::new(3) || !first.indexes.contains(index));
             second.revision = Revision::of("two");
         }
         demands
@@ -83,7 +83,8 @@ fn demands() -> impl Strategy<Value = Vec<Demand>> {
 }
 
 fn replica() -> impl Strategy<Value = ReplicaId> {
-    (0..7u8, 0..8u32).prop_map(|(service, index)| ReplicaId::new(name(&format!("s{service}")), index))
+    (0..7u8, 0..8u32)
+        .prop_map(|(service, index)| ReplicaId::new(name(&format!("s{service}")), ReplicaIndex::new(index)))
 }
 
 fn assignment() -> impl Strategy<Value = Assignment> {

@@ -8,7 +8,7 @@ mod node;
 use std::collections::BTreeMap;
 
 use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Solution};
-use icefield_spec::{Amount, Bytes, Cpu, Name, Port, PortClaim, ServiceName};
+use icefield_spec::{Amount, Bytes, Cpu, Name, Port, PortClaim, ReplicaIndex, ServiceName};
 
 use crate::fleet::Fleet;
 pub(crate) use amounts::{has, kept, limit, need, resources};
@@ -30,7 +30,10 @@ pub(crate) fn makes_room(change: &Change) -> bool {
 }
 
 /// Returns the wanted replicas of `service` that are placed.
-pub(crate) fn placed<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Iterator<Item = (u32, &'a Assignment)> {
+pub(crate) fn placed<'a>(
+    fleet: &'a Fleet,
+    service: &'a ServiceName,
+) -> impl Iterator<Item = (ReplicaIndex, &'a Assignment)> {
     let all = fleet.placement.service(service.as_str());
     all.filter(|(index, _)| demand_of(fleet, &ReplicaId::new(service.clone(), *index)).is_some())
 }

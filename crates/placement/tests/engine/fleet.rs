@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::{Assignment, ChangeKind, Demand, Engine, Host, Objective, Placement, Solution};
-use icefield_spec::{Bytes, Cpu, Name, Port, PortRange, Quota, Revision, Rules, ServiceName};
+use icefield_spec::{Bytes, Cpu, Name, Port, PortRange, Quota, ReplicaIndex, Revision, Rules, ServiceName};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Fleet {
@@ -93,7 +93,7 @@ pub(crate) fn host(node: &str, labels: &[(&str, &str)]) -> Host {
 pub(crate) fn demand(replicas: u32) -> Demand {
     Demand {
         revision: Revision::of("one"),
-        indexes: (0..replicas).collect(),
+        indexes: ReplicaIndex::first(replicas).collect(),
         cpu: Cpu::from_millis(250),
         memory: Bytes::new(256 << 20),
         resources: BTreeMap::new(),

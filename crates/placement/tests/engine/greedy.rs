@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use icefield_placement::{Assignment, Placement, ReplicaId};
-use icefield_spec::ServiceName;
+use icefield_spec::{ReplicaIndex, ServiceName};
 use proptest::prelude::*;
 
 use crate::cases::still_fleet;
@@ -16,9 +16,10 @@ use crate::fleet::Fleet;
 fn placed_greedily(mut fleet: Fleet) -> BTreeSet<ServiceName> {
     let mut whole = BTreeSet::new();
     for (service, demands) in fleet.services.clone() {
-        let indexes: BTreeSet<u32> = demands.iter().flat_map(|demand| demand.indexes.clone()).collect();
+        let indexes: BTreeSet<ReplicaIndex> = demands.iter().flat_map(|demand| demand.indexes.clone()).collect();
         let mut all = true;
-        for replica in indexes.into_iter().map(|index| ReplicaId::new(service.clone(), index)) {
+        for replica in indexes.into_iter().map(|index| ReplicaId::new(service.clone(), ReplicaIndex::new(index.get())))
+        {
             let node = fleet.hosts.keys().find(|node| takes(&fleet, &replica, node)).cloned();
             let demand = demand_of(&fleet, &replica).unwrap();
             let at = node.and_then(|node| {

@@ -9,7 +9,7 @@ use icefield_api::{EndedLogs, ServiceExplanation, percent_encode};
 use icefield_cluster::observe::Observations;
 use icefield_cluster::view;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Timestamp};
 use serde::Deserialize;
 
 use super::agents::AgentClient;
@@ -64,7 +64,8 @@ pub(crate) async fn logs(
 ) -> Result<Response, Failure> {
     /// The timeout for the start of the agent's answer.
     const ANSWER: Duration = Duration::from_secs(5);
-    let index: u32 = index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+    let index: ReplicaIndex =
+        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
     let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
     let Read { state, stale } = Read::new(&app, stale).await?;
     let replica = ReplicaId::new(named(&state, &service, &sender.author.namespaces)?, index);

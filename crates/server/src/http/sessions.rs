@@ -16,7 +16,7 @@ use icefield_api::{Operation, SessionRequest};
 use icefield_cluster::state::Refusal;
 use icefield_placement::ReplicaId;
 use icefield_raft::Leader;
-use icefield_spec::{Name, Port, ServiceName};
+use icefield_spec::{Name, Port, ReplicaIndex, ServiceName};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::{ReaderStream, StreamReader};
 
@@ -86,7 +86,8 @@ pub(crate) async fn open(
 ) -> Result<Response, Failure> {
     /// The timeout for the start of the agent's answer.
     const ANSWER: Duration = Duration::from_secs(8);
-    let index: u32 = index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+    let index: ReplicaIndex =
+        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);

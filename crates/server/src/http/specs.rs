@@ -317,7 +317,7 @@ pub(super) fn unplaced(report: &PlanReport) -> ErrorBody {
     };
     // Successive replicas that fit nowhere for the same reasons share a line.
     let alike = |a: &UnplacedReplica, b: &UnplacedReplica| {
-        a.service == b.service && a.index.checked_add(1) == Some(b.index) && a.reasons == b.reasons
+        a.service == b.service && a.index.is_followed_by(b.index) && a.reasons == b.reasons
     };
     let line = |neighbours: &[UnplacedReplica]| {
         let [first, rest @ ..] = neighbours else { return String::new() };

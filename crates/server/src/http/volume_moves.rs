@@ -11,7 +11,7 @@ use icefield_cluster::state::{MOVABLE, MoveEnd, VolumeStep};
 use icefield_cluster::view::MovableVolumes;
 use icefield_cluster::{Command, view};
 use icefield_placement::ReplicaId;
-use icefield_spec::Name;
+use icefield_spec::{Name, ReplicaIndex};
 
 use super::agents::AgentClient;
 use super::app::App;
@@ -62,7 +62,7 @@ pub(crate) async fn cancel(
 }
 
 fn replica(owner: &VolumeOwner) -> ReplicaId {
-    ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(0))
+    ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)))
 }
 
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.

@@ -163,7 +163,7 @@ fn is_known(state: &State, replica: &ReplicaId) -> bool {
     let Some(record) = state.services.get(&replica.service) else { return false };
     let declared =
         state.spec.as_ref().and_then(|spec| spec.services.get(&replica.service)).map_or(0, |one| one.replicas);
-    let own = record.own.as_ref().map_or(replica.index < declared, |own| own.contains(&replica.index));
+    let own = record.own.as_ref().map_or(replica.index.is_among_first(declared), |own| own.contains(&replica.index));
     own || record.rollout.surge.contains(&replica.index)
 }
 
@@ -181,7 +181,7 @@ mod tests {
     use icefield_api::Capacity;
     use icefield_cluster::{Applied, Command};
     use icefield_placement::{Change, ChangeKind};
-    use icefield_spec::{Bytes, Cpu};
+    use icefield_spec::{Bytes, Cpu, ReplicaIndex};
 
     use super::*;
     use crate::declare::{SpecVariant, node_name};
@@ -197,7 +197,7 @@ mod tests {
         let (web, revision) = ("web".parse::<icefield_spec::ServiceName>().unwrap(), spec.services["web"].revision());
         let place = |at: usize| {
             let to = Assignment { node: node_name(at), revision, ports: BTreeMap::new() };
-            (ReplicaId::new(web.clone(), at as u32), to)
+            (ReplicaId::new(web.clone(), ReplicaIndex::new(at as u32)), to)
         };
         let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
         for at in 0..2 {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use icefield_api::{RolloutState, StateVersion};
 use icefield_cluster::State;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, Revision};
+use icefield_spec::{Name, ReplicaIndex, Revision};
 
 use crate::system::SystemView;
 
@@ -34,7 +34,7 @@ pub(crate) fn check(
         if record.rollout.state != RolloutState::Done || record.target != service.revision() {
             return Err(format!("the rollout of {name} is {:?}: {}", record.rollout.state, record.rollout.message));
         }
-        let own = record.own.clone().unwrap_or_else(|| (0..service.replicas).collect());
+        let own = record.own.clone().unwrap_or_else(|| ReplicaIndex::first(service.replicas).collect());
         if own.len() != service.replicas as usize {
             return Err(format!("{name} has {} replicas of its own, and declares {}", own.len(), service.replicas));
         }

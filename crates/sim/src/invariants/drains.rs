@@ -57,7 +57,7 @@ mod tests {
     use icefield_cluster::Command;
     use icefield_placement::{Assignment, Change, ChangeKind};
 
-    use icefield_spec::Timestamp;
+    use icefield_spec::{ReplicaIndex, Timestamp};
 
     use super::*;
     use crate::declare::node_name;
@@ -76,7 +76,11 @@ mod tests {
             let to = |node| Assignment { node: node_name(node), revision, ports: BTreeMap::new() };
             let place = |at: usize| {
                 let kind = ChangeKind::Place { to: to(at) };
-                Change { replica: ReplicaId::new(web.clone(), at as u32), kind, reason: String::new() }
+                Change {
+                    replica: ReplicaId::new(web.clone(), ReplicaIndex::new(at as u32)),
+                    kind,
+                    reason: String::new(),
+                }
             };
             change(&mut fleet, (0..2).map(place).collect());
             for at in 0..2 {
@@ -84,13 +88,19 @@ mod tests {
             }
             let mut availability = Availability::default();
             for now in (0..10_000).step_by(20) {
-                let one = |at: usize| (node_name(at), vec![(ReplicaId::new(web.clone(), at as u32), revision, true)]);
+                let one = |at: usize| {
+                    (node_name(at), vec![(ReplicaId::new(web.clone(), ReplicaIndex::new(at as u32)), revision, true)])
+                };
                 availability.note(&[one(0), one(1)], now);
             }
             availability.check(&Arc::new(fleet.state.clone())).unwrap();
             let leave = |at: usize| {
                 let kind = ChangeKind::Move { from: node_name(at), to: to(at + 2) };
-                Change { replica: ReplicaId::new(web.clone(), at as u32), kind, reason: String::new() }
+                Change {
+                    replica: ReplicaId::new(web.clone(), ReplicaIndex::new(at as u32)),
+                    kind,
+                    reason: String::new(),
+                }
             };
             change(&mut fleet, (0..moved).map(leave).collect());
             check(&availability, &fleet.state)

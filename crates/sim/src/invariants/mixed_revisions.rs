@@ -2,6 +2,7 @@
 
 use icefield_api::RolloutState;
 use icefield_cluster::State;
+use icefield_spec::ReplicaIndex;
 
 pub(crate) const NAME: &str = "no mixed_revisions without a rollout";
 
@@ -12,7 +13,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let Some(service) = spec.services.get(name).filter(|_| record.rollout.state == RolloutState::Done) else {
             continue;
         };
-        let own = |index: u32| record.own.as_ref().map_or(index < service.replicas, |own| own.contains(&index));
+        let own = |index: ReplicaIndex| {
+            record.own.as_ref().map_or(index.is_among_first(service.replicas), |own| own.contains(&index))
+        };
         let mut placed = state.placed.placement().service(name.as_str()).filter(|(index, _)| own(*index));
         if let Some((index, other)) = placed.find(|(_, assignment)| assignment.revision != record.target) {
             let other = other.revision.short();
@@ -41,7 +44,7 @@ mod tests {
         let web: ServiceName = "web".parse().unwrap();
         let revision = fleet.state.spec.as_ref().unwrap().services["web"].revision();
         let to = Assignment { node: node_name(0), revision, ports: BTreeMap::new() };
-        let (replica, kind) = (ReplicaId::new(web.clone(), 0), ChangeKind::Place { to });
+        let (replica, kind) = (ReplicaId::new(web.clone(), ReplicaIndex::new(0)), ChangeKind::Place { to });
         let change = Change { replica, kind, reason: String::new() };
         let seen = fleet.state.version;
         fleet.done(Command::Place { at: Timestamp::EPOCH, seen, changes: vec![change] });

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_cluster::State;
 use icefield_cluster::state::Rollout;
 use icefield_placement::Assignment;
-use icefield_spec::Name;
+use icefield_spec::{Name, ReplicaIndex};
 
 pub(crate) const NAME: &str = "hard rules hold";
 
@@ -45,12 +45,14 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         // The additional replicas of a rollout are spread separately from the service's own. Replicas in neither group
         // are about to be removed and do not count.
         let record = &state.services[&replica.service];
-        let beside = |index: u32| {
+        let beside = |index: ReplicaIndex| {
             let Rollout { surge, green, retired, .. } = &record.rollout;
             [surge, green, retired].iter().any(|set| set.contains(&index))
         };
-        let own = |index: u32| record.own.as_ref().map_or(index < service.replicas, |own| own.contains(&index));
-        let alike = |other: u32| if beside(replica.index) { beside(other) } else { own(other) };
+        let own = |index: ReplicaIndex| {
+            record.own.as_ref().map_or(index.is_among_first(service.replicas), |own| own.contains(&index))
+        };
+        let alike = |other: ReplicaIndex| if beside(replica.index) { beside(other) } else { own(other) };
         for spread in service.rules.spread.iter().filter(|spread| spread.label == "node") {
             let here = placed.iter().filter(|(other, assignment)| {
                 other.service == replica.service && assignment.node == *node && alike(other.index)
@@ -107,7 +109,7 @@ mod tests {
             let revision = spec.services[&service].revision();
             let to = Assignment { node: node_name(*node), revision, ports: BTreeMap::new() };
             let change = Change {
-                replica: ReplicaId::new(service, *index),
+                replica: ReplicaId::new(service, ReplicaIndex::new(*index)),
                 kind: ChangeKind::Place { to },
                 reason: String::new(),
             };

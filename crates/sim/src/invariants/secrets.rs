@@ -33,6 +33,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 mod tests {
     use std::sync::Arc;
 
+    use icefield_spec::ReplicaIndex;
+
     use super::*;
 
     #[test]
@@ -92,7 +94,7 @@ mod tests {
         let service: ServiceName = "api".parse().unwrap();
         let to =
             Assignment { node: node_name(0), revision: spec.services[&service].revision(), ports: BTreeMap::new() };
-        let replica = ReplicaId::new(service, 0);
+        let replica = ReplicaId::new(service, ReplicaIndex::new(0));
         let change = Change { replica, kind: ChangeKind::Place { to }, reason: String::new() };
         let seen = state.version;
         done(&mut state, Command::Place { at: Timestamp::EPOCH, seen, changes: vec![change] });

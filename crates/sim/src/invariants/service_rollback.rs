@@ -2,6 +2,7 @@
 
 use icefield_api::RolloutState;
 use icefield_cluster::State;
+use icefield_spec::ReplicaIndex;
 
 pub(crate) const NAME: &str = "a rollback ends at the last good revision";
 
@@ -18,7 +19,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             return Err(format!("{name} goes back to {:?}, and the last that was done is {done:?}", record.target));
         }
         let Some(service) = spec.services.get(name) else { continue };
-        let own = |index: u32| record.own.as_ref().map_or(index < service.replicas, |own| own.contains(&index));
+        let own = |index: ReplicaIndex| {
+            record.own.as_ref().map_or(index.is_among_first(service.replicas), |own| own.contains(&index))
+        };
         let mut placed = state.placed.placement().service(name.as_str()).filter(|(index, _)| own(*index));
         if rollout.state == RolloutState::RolledBack
             && let Some((index, other)) = placed.find(|(_, assignment)| assignment.revision != record.target)

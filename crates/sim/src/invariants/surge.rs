@@ -42,7 +42,7 @@ fn most(service: &Service) -> usize {
 mod tests {
     use icefield_api::StateVersion;
     use icefield_cluster::{Applied, Command};
-    use icefield_spec::{ServiceName, Timestamp};
+    use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 
     use super::*;
     use crate::declare::SpecVariant;
@@ -58,13 +58,13 @@ mod tests {
         assert_eq!(check(&state), Ok(()));
         let web: ServiceName = "web".parse().unwrap();
         let record = state.services.get_mut(&web).unwrap();
-        record.rollout.surge = [5].into();
-        record.own = Some([0, 1].into());
+        record.rollout.surge = [5].map(ReplicaIndex::new).into();
+        record.own = Some([0, 1].map(ReplicaIndex::new).into());
         assert_eq!(check(&state), Ok(()));
-        state.services.get_mut(&web).unwrap().rollout.green = [6].into();
+        state.services.get_mut(&web).unwrap().rollout.green = [6].map(ReplicaIndex::new).into();
         assert!(check(&state).unwrap_err().starts_with("web has 2 replicas beside its own"));
         state.services.get_mut(&web).unwrap().rollout.green.clear();
-        state.services.get_mut(&web).unwrap().own = Some([0, 5].into());
+        state.services.get_mut(&web).unwrap().own = Some([0, 5].map(ReplicaIndex::new).into());
         assert_eq!(check(&state).unwrap_err(), "web/5 is one of the service's own, and beside them");
     }
 }

@@ -1,18 +1,24 @@
 use super::nesting::MAX_TAG_TOKENS;
 use super::*;
+use crate::ReplicaIndex;
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
 fn peer(index: u32, address: &str) -> Peer {
-    Peer { index, node: name("n1"), address: address.into(), ports: BTreeMap::from([(name("raft-rpc"), 7000)]) }
+    Peer {
+        index: ReplicaIndex::new(index),
+        node: name("n1"),
+        address: address.into(),
+        ports: BTreeMap::from([(name("raft-rpc"), 7000)]),
+    }
 }
 
 fn data() -> TemplateData {
     TemplateData {
         texts: TEXTS.iter().map(|text| ((*text).to_owned(), format!("<{text}>"))).collect(),
-        index: 3,
+        index: ReplicaIndex::new(3),
         ports: BTreeMap::from([(name("raft-rpc"), 7001)]),
         volumes: BTreeMap::from([(name("data"), "/v/data".into())]),
         env: BTreeMap::from([("MODE".into(), "fast".into())]),

@@ -15,7 +15,7 @@ pub(super) fn values(data: &TemplateData) -> Value {
     for (name, text) in &data.texts {
         all.insert(name.clone(), Value::from(text.as_str()));
     }
-    all.insert("index".into(), Value::from(data.index));
+    all.insert("index".into(), Value::from(data.index.get()));
     let address = data.texts.get("address").map_or("", String::as_str);
     all.insert("endpoint".into(), map(&data.ports, |port| Value::from(host_and_port(address, *port))));
     all.insert("ports".into(), map(&data.ports, |port| Value::from(*port)));
@@ -112,7 +112,7 @@ impl Object for Endpoint {
             "address" => Value::from(self.peer.address.as_str()),
             "port" => Value::from(self.port),
             "node" => Value::from(self.peer.node.as_str()),
-            "index" => Value::from(self.peer.index),
+            "index" => Value::from(self.peer.index.get()),
             _ => return None,
         })
     }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use crate::template::{self, Peer, Reference, TEXTS, TemplateData, TemplateError};
-use crate::{Name, Problem, Unit};
+use crate::{Name, Problem, ReplicaIndex, Unit};
 
 /// A template without visible mistakes, which must be rendered with made-up data to find others.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl Trial<'_> {
                     let all = data.endpoints.entry(service.clone()).or_insert_with(|| {
                         let peer =
                             |index| Peer { index, node: node.clone(), address: "::1".into(), ports: BTreeMap::new() };
-                        (0..peers).map(peer).collect()
+                        ReplicaIndex::first(peers).map(peer).collect()
                     });
                     for peer in all {
                         peer.ports.insert(port.clone(), 1);

@@ -1,4 +1,3 @@
-
 use icefield_spec::{Bytes, Cpu, Run};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 use icefield_placement::{Assignment, Demand, Host};
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
 use super::{Case, Violations};
 
@@ -19,7 +19,7 @@ pub(super) struct PlacedReplicas<'a> {
 /// A placed replica.
 pub(super) struct Replica<'a> {
     pub(super) service: &'a ServiceName,
-    pub(super) index: u32,
+    pub(super) index: ReplicaIndex,
     pub(super) demand: &'a Demand,
     /// The index of its node.
     pub(super) host: usize,
@@ -86,8 +86,8 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
 }
 
 /// Returns the replicas that the engine reports as not placeable, by service.
-fn unplaced<'a>(case: &Case<'a>, violations: &mut Violations) -> BTreeMap<&'a ServiceName, BTreeSet<u32>> {
-    let mut unplaced: BTreeMap<&ServiceName, BTreeSet<u32>> = BTreeMap::new();
+fn unplaced<'a>(case: &Case<'a>, violations: &mut Violations) -> BTreeMap<&'a ServiceName, BTreeSet<ReplicaIndex>> {
+    let mut unplaced: BTreeMap<&ServiceName, BTreeSet<ReplicaIndex>> = BTreeMap::new();
     for reported in case.unplaced {
         let id = &reported.replica;
         if !unplaced.entry(&id.service).or_default().insert(id.index) {
@@ -104,7 +104,7 @@ fn unplaced<'a>(case: &Case<'a>, violations: &mut Violations) -> BTreeMap<&'a Se
 }
 
 /// Returns the demand for each index. If two demands have the same index, the first one counts.
-fn wanted(demands: &[Demand]) -> BTreeMap<u32, &Demand> {
+fn wanted(demands: &[Demand]) -> BTreeMap<ReplicaIndex, &Demand> {
     let mut wanted = BTreeMap::new();
     for demand in demands {
         for index in &demand.indexes {

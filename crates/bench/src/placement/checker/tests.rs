@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use icefield_placement::{Acceptance, Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
 use icefield_spec::{
-    Affinity, Amount, Bytes, Condition, Cpu, Name, Port, Quota, Reserve, Revision, ServiceName, Spread,
+    Affinity, Amount, Bytes, Condition, Cpu, Name, Port, Quota, ReplicaIndex, Reserve, Revision, ServiceName, Spread,
 };
 
 use super::{Case, check};
@@ -28,7 +28,7 @@ fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N
 fn demand(revision: &str, replicas: u32) -> Demand {
     Demand {
         revision: Revision::of(revision),
-        indexes: (0..replicas).collect(),
+        indexes: ReplicaIndex::first(replicas).collect(),
         cpu: Cpu::from_millis(400),
         memory: Bytes::new(400),
         resources: BTreeMap::from([("card".into(), Amount::Count(1))]),
@@ -183,8 +183,11 @@ fn labels_and_taints_and_ties() {
     let taint = |scenario: &mut Scenario| scenario.host("n1").taints = BTreeSet::from(["old".into()]);
     assert_eq!(after(taint), ["a/0 on n1: does not tolerate old"]);
     assert_eq!(after(|scenario| (taint(scenario), scenario.a().rules.tolerate.push("old".into())).1), [""; 0]);
-    assert_eq!(after(|scenario| drop(scenario.a().ties.insert(0, name("n1")))), [""; 0]);
-    assert_eq!(after(|scenario| drop(scenario.a().ties.insert(0, name("n2")))), ["a/0 on n1: is tied to n2"]);
+    assert_eq!(after(|scenario| drop(scenario.a().ties.insert(ReplicaIndex::new(0), name("n1")))), [""; 0]);
+    assert_eq!(
+        after(|scenario| drop(scenario.a().ties.insert(ReplicaIndex::new(0), name("n2")))),
+        ["a/0 on n1: is tied to n2"]
+    );
 }
 
 #[test]
@@ -286,7 +289,7 @@ fn fewest_domains_of_a_spread() {
     assert_eq!(with(Some(3)), ["a is in 2 of zone, fewer than 3"]);
     let part = after(|scenario| {
         scenario.a().rules.spread = vec![Spread { min_domains: Some(3), ..Spread::over("zone") }];
-        scenario.a().indexes.push(2);
+        scenario.a().indexes.push(ReplicaIndex::new(2));
         scenario.unplaced.push(nowhere("a/2"));
     });
     assert_eq!(part, [""; 0]);

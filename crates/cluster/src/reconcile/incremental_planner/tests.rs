@@ -1,5 +1,5 @@
 use icefield_api::{NodeAction, RolloutAction};
-use icefield_spec::{Quota, Service, Volume};
+use icefield_spec::{Quota, ReplicaIndex, Service, Volume};
 use proptest::prelude::*;
 
 use super::*;
@@ -93,9 +93,11 @@ fn happen(sample: &mut Sample, happening: &StateChange) {
         StateChange::Node { node, action } => {
             Some(Command::Node { at: time(1), node: name(NODES[*node]), action: *action })
         }
-        StateChange::Advance { index } => rollout(RolloutStep::Advance { indexes: vec![*index] }),
-        StateChange::Add { index, hidden } => rollout(RolloutStep::Add { indexes: vec![*index], hidden: *hidden }),
-        StateChange::Drop { index } => rollout(RolloutStep::Drop { indexes: vec![*index] }),
+        StateChange::Advance { index } => rollout(RolloutStep::Advance { indexes: vec![ReplicaIndex::new(*index)] }),
+        StateChange::Add { index, hidden } => {
+            rollout(RolloutStep::Add { indexes: vec![ReplicaIndex::new(*index)], hidden: *hidden })
+        }
+        StateChange::Drop { index } => rollout(RolloutStep::Drop { indexes: vec![ReplicaIndex::new(*index)] }),
         StateChange::Switch => rollout(RolloutStep::Switch),
         StateChange::Undo => Some(Command::Steer { at: time(1), service: name("web"), action: RolloutAction::Undo }),
         StateChange::Finish => rollout(RolloutStep::Finish),

@@ -1,6 +1,6 @@
 use icefield_api::{ReplicaState, RolloutPhase, RolloutState};
 use icefield_plan::RESTARTS_SCHEMA;
-use icefield_spec::{Millis, Timestamp};
+use icefield_spec::{Millis, ReplicaIndex, Timestamp};
 
 use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
@@ -117,7 +117,7 @@ impl RolloutView<'_> {
 
     /// Returns a replica that has failed since before this rollout, which is a retry. It gets a new process at once, because
     /// its agent may not restart the old one any more, or only after a long pause.
-    pub(super) fn to_try_again(&self) -> Option<u32> {
+    pub(super) fn to_try_again(&self) -> Option<ReplicaIndex> {
         let rollout = &self.record.rollout;
         if rollout.state != RolloutState::Progressing || rollout.rests() {
             return None;

@@ -1,5 +1,5 @@
 use icefield_placement::ReplicaId;
-use icefield_spec::{Dependency, ServiceName};
+use icefield_spec::{Dependency, ReplicaIndex, ServiceName};
 
 use super::view::RolloutView;
 use crate::reconcile::dependencies::{UnmetDependency, unmet};
@@ -16,7 +16,7 @@ impl RolloutView<'_> {
         let Dependency::Service(name) = dependency else { return None };
         let service = self.state.spec.as_ref()?.services.get(name)?;
         let own = self.wanted.own(name, service, self.state.services.get(name)?);
-        let serves = |index: &u32| {
+        let serves = |index: &ReplicaIndex| {
             let replica = ReplicaId::new(ServiceName::clone(name), *index);
             ReplicaView::new(self.state, self.seen, replica, service.update.healthy_for, self.now).serves()
         };

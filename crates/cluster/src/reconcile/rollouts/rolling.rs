@@ -1,5 +1,5 @@
 use icefield_api::RolloutPhase;
-use icefield_spec::{Strategy, Wait};
+use icefield_spec::{ReplicaIndex, Strategy, Wait};
 
 use super::spread::evenly;
 use super::view::RolloutView;
@@ -12,7 +12,7 @@ impl RolloutView<'_> {
     pub(super) fn rolling(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;
         // An earlier blue/green rollout has left these behind. Discovery does not list them, so they can go.
-        let hidden: Vec<u32> = rollout.green.iter().chain(&rollout.retired).copied().collect();
+        let hidden: Vec<ReplicaIndex> = rollout.green.iter().chain(&rollout.retired).copied().collect();
         if !hidden.is_empty() {
             return Some(RolloutStep::Drop { indexes: hidden });
         }
@@ -86,7 +86,7 @@ impl RolloutView<'_> {
 
     /// Returns the additional replicas that are useless: they have another revision than the target, and are not needed
     /// to serve.
-    pub(super) fn useless(&self) -> Vec<u32> {
+    pub(super) fn useless(&self) -> Vec<ReplicaIndex> {
         let mut spare = self.spare();
         let left = self.surge.iter().filter(|replica| self.is_left_over(replica));
         let useless = left.filter(|replica| match replica.health {

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::Name;
+use icefield_spec::{Name, ReplicaIndex};
 
 use super::view::RolloutView;
 use crate::reconcile::replica_view::ReplicaView;
@@ -10,7 +10,7 @@ type Domains = Vec<Option<String>>;
 
 /// Chooses up to `count` of `candidates`, so that the replicas of the target revision are spread over the service's
 /// spread labels as evenly as possible. Returns their indexes in the order of the choice.
-pub(super) fn evenly(view: &RolloutView<'_>, candidates: &[&ReplicaView<'_>], count: usize) -> Vec<u32> {
+pub(super) fn evenly(view: &RolloutView<'_>, candidates: &[&ReplicaView<'_>], count: usize) -> Vec<ReplicaIndex> {
     let labels: Vec<&str> = view.service.rules.spread.iter().map(|spread| spread.label.as_str()).collect();
     // Replicas stay on their nodes, so there is no choice if all are taken, or if each node is a domain.
     let labels: Vec<&str> = labels.into_iter().filter(|label| *label != "node").collect();
@@ -22,7 +22,7 @@ pub(super) fn evenly(view: &RolloutView<'_>, candidates: &[&ReplicaView<'_>], co
     for replica in view.own.iter().filter(|replica| view.is_new(replica) || view.is_advanced(replica)) {
         add(&mut counts, &nodes.domains(replica));
     }
-    let mut groups: BTreeMap<Domains, Vec<u32>> = BTreeMap::new();
+    let mut groups: BTreeMap<Domains, Vec<ReplicaIndex>> = BTreeMap::new();
     for replica in candidates.iter().rev() {
         groups.entry(nodes.domains(replica)).or_default().push(replica.id.index);
     }

@@ -1,6 +1,6 @@
 use icefield_api::{RolloutPhase, RolloutState};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Millis, Service, ServiceName, Strategy, Timestamp, Wait};
+use icefield_spec::{Millis, ReplicaIndex, Service, ServiceName, Strategy, Timestamp, Wait};
 
 use crate::State;
 use crate::observe::Observations;
@@ -47,7 +47,8 @@ impl<'a> RolloutView<'a> {
             return None;
         }
         let healthy_for = service.update.healthy_for;
-        let replica = |index: u32| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
+        let replica =
+            |index: ReplicaIndex| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
         let own = wanted.own(name, service, record).into_iter().map(replica).collect();
         let surge = record.rollout.surge.iter().copied().map(replica).collect();
         let green = record.rollout.green.iter().copied().map(replica).collect();

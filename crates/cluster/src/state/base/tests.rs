@@ -1,4 +1,3 @@
-
 use super::*;
 use crate::state::rollout::ORDERED;
 use crate::state::sample::{Sample, name, spec, time};

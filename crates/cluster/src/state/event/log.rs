@@ -115,7 +115,7 @@ impl State {
 mod tests {
     use icefield_api::{Event, NodeAction};
     use icefield_placement::{Assignment, Change, ChangeKind};
-    use icefield_spec::Job;
+    use icefield_spec::{Job, ReplicaIndex};
 
     use super::*;
     use crate::state::event::{NodeEvent, VolumeEvent};
@@ -183,10 +183,16 @@ mod tests {
         let index = sample.state.attempts;
         sample.done(step(JobStep::Attempt { run }));
         let to = Assignment { node: name("n1"), revision, ports: Default::default() };
-        let (replica, kind) = (ReplicaId::new(name(job), index), ChangeKind::Place { to });
+        let (replica, kind) = (ReplicaId::new(name(job), ReplicaIndex::new(index)), ChangeKind::Place { to });
         let changes = vec![Change { replica, kind, reason: "new replica".into() }];
         sample.done(Command::Place { at, seen: sample.state.version, changes });
-        sample.done(step(JobStep::Ended { index, succeeded, exit_code: None, took: None, message: None }));
+        sample.done(step(JobStep::Ended {
+            index: ReplicaIndex::new(index),
+            succeeded,
+            exit_code: None,
+            took: None,
+            message: None,
+        }));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 use icefield_api::{ReplicaState, ServiceStatus};
 use icefield_client::Client;
 use icefield_placement::ReplicaId;
+use icefield_spec::ReplicaIndex;
 
 use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
@@ -34,7 +35,7 @@ pub(super) async fn choose(client: &Client, written: &str) -> Result<ReplicaId, 
 }
 
 /// Returns the first healthy replica.
-fn healthy(service: &ServiceStatus) -> Option<u32> {
+fn healthy(service: &ServiceStatus) -> Option<ReplicaIndex> {
     let mut healthy = service.replicas.iter().filter(|replica| replica.state == ReplicaState::Healthy);
     healthy.find(|replica| replica.node.is_some()).map(|replica| replica.index)
 }

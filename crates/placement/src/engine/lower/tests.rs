@@ -1,5 +1,4 @@
-
-use icefield_spec::Revision;
+use icefield_spec::{ReplicaIndex, Revision};
 
 use crate::Effort;
 use crate::examples::{spread, three, with};
@@ -9,7 +8,8 @@ fn replicas_are_spread_evenly_at_the_start_of_a_rollout() {
     let mut fleet = three();
     let demand = |revision: &str, indexes: &[u32]| {
         with(|web| {
-            (web.revision, web.indexes) = (Revision::of(revision), indexes.to_vec());
+            (web.revision, web.indexes) =
+                (Revision::of(revision), indexes.iter().copied().map(ReplicaIndex::new).collect());
             web.rules.spread = vec![spread("zone", None)];
         })
     };

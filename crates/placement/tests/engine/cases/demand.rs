@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::Demand;
-use icefield_spec::{Amount, Bytes, Cpu, Port};
+use icefield_spec::{Amount, Bytes, Cpu, Port, ReplicaIndex};
 use proptest::collection::btree_map;
 use proptest::option;
 use proptest::prelude::*;
@@ -24,7 +24,7 @@ pub(super) fn demand() -> impl Strategy<Value = Demand> {
     let other = (prop::bool::weighted(0.1), priority, option::weighted(0.3, namespace()), ties);
     (count, size, resources, ports, rules(), other).prop_map(
         |((count, first), (cpu, memory), resources, ports, rules, (one_per_node, priority, namespace, ties))| Demand {
-            indexes: (first..first + count).collect(),
+            indexes: (first..first + count).map(ReplicaIndex::new).collect(),
             cpu: Cpu::from_millis(cpu),
             memory: Bytes::new(memory << 20),
             resources,
@@ -34,7 +34,7 @@ pub(super) fn demand() -> impl Strategy<Value = Demand> {
             priority,
             namespace,
             survives_loss: !ties.is_empty(),
-            ties,
+            ties: ties.into_iter().map(|(index, node)| (ReplicaIndex::new(index), node)).collect(),
             ..crate::fleet::demand(0)
         },
     )
