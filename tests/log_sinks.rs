@@ -50,7 +50,9 @@ fn every_protocol_gets_every_line() {
     let (loki, otlp) = (LogServer::start(), LogServer::start());
     let ((tcp, by_tcp), (udp, by_udp)) = (syslog_tcp(), syslog_udp());
     let taken = environment.path("taken");
-    let command = environment.write("take.sh", &format!("#!/bin/sh\ncat >> {}\n", taken.display()));
+    let orphan = environment.path("orphan");
+    let script = format!("#!/bin/sh\nsetsid sleep 600 &\necho /proc/$! > {orphan:?}\ncat >> {taken:?}\n");
+    let command = environment.write("take.sh", &script);
     fs::set_permissions(&command, fs::Permissions::from_mode(0o755)).unwrap();
     let file = format!(
         r#"
@@ -107,6 +109,8 @@ log_sink("own", command([{command:?}]), services = ["db"])
     assert!(by_tcp.lock().unwrap()[0].contains("Z n1 web shop/web/0 - - line 0"));
 
     wait_for("the command to get everything", || taken.exists());
+    let orphan = fs::read_to_string(orphan).unwrap();
+    wait_for("the end of the process that the command left behind", || !fs::exists(orphan.trim()).unwrap());
     let object: Value = serde_json::from_str(fs::read_to_string(&taken).unwrap().trim()).unwrap();
     assert!(object["at"].as_u64().is_some_and(|at| at > 1_700_000_000_000));
     assert_eq!((&object["replica"], &object["line"]), (&json!("db/0"), &json!("row \"1\" ä")));

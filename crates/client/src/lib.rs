@@ -3,6 +3,7 @@
 //! - `client` sends requests to any server that answers. [`Client`] has a method for each operation of the API.
 //! - `http` is an HTTP client whose certificates can be replaced while it is in use.
 //! - `keyring` holds a process's certificate and the authorities that it trusts, in memory and on disk.
+//! - `untrusted` keeps servers that may be hostile from holding up the process that asks them.
 //!
 //! The types of requests and answers are in `icefield-api`. This crate knows nothing of the state of a cluster, and
 //! nothing of what servers and agents do with the answers.
@@ -11,6 +12,7 @@ mod body;
 mod client;
 mod http;
 mod keyring;
+mod untrusted;
 
 pub use body::read_body;
 pub use client::{Client, ClientError, LogLine, LogLines, LogRequest, LogStream, Session, SessionError};
@@ -19,3 +21,4 @@ pub use keyring::{
     AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList, SurveyResult,
     join, write_secret,
 };
+pub use untrusted::send_untrusted;

@@ -15,6 +15,7 @@ pub(super) fn context(config: &AgentConfig) -> NodeContext {
         authorities: authorities(config).to_owned(),
         environment: config.base_env.clone(),
         user: matches!(config.users, ServiceUsers::Own { .. }).then_some(NOBODY),
+        shim: config.shim_command.clone(),
     }
 }
 

@@ -9,8 +9,9 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, TE};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::CheckTls;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
+use super::http::LONGEST_ANSWER;
 use super::target::Target;
 use super::{CheckFailure, body, tls};
 
@@ -47,7 +48,9 @@ where
         .header(TE, "trailers")
         .body(Full::new(Bytes::from(message(service))))
         .map_err(|error| CheckFailure::Invalid(format!("gRPC: {error}")))?;
-    let (mut sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(failed)?;
+    let (reader, writer) = tokio::io::split(stream);
+    let limited = tokio::io::join(reader.take(LONGEST_ANSWER), writer);
+    let (mut sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(limited)).await.map_err(failed)?;
     let answer = async {
         let response = sender.send_request(request).await?;
         let headers = response.headers().clone();

@@ -74,7 +74,7 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
 
 /// The most bytes of an answer that are read. Without this limit, a program could hold up the whole agent: the library reads
 /// provisional answers, such as `100 Continue`, for as long as they come, and does nothing else meanwhile.
-const LONGEST_ANSWER: u64 = 256 << 10;
+pub(super) const LONGEST_ANSWER: u64 = 256 << 10;
 
 /// Sends the request and reads the answer. Returns the connection, too.
 async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(Answer, S), CheckFailure>

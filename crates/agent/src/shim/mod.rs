@@ -8,6 +8,7 @@
 //! `shim command FOLDER PROGRAM ARGUMENTS…` becomes another program of the replica ([`command`]), with the same user and
 //! surroundings.
 //! `shim check FOLDER MILLISECONDS PROGRAM ARGUMENTS…` runs a health check in the same way, and kills what that leaves ([`check`]).
+//! `shim bounded MILLISECONDS USER PROGRAM ARGUMENTS…` does that for a program of no replica, such as a log sink ([`bounded`]).
 //!
 //! `shim session FOLDER AGENT WORDS…` supervises a command that somebody runs beside the replica ([`session`]). Its words are those
 //! of `shim command`, of `shim terminal`, which first makes a terminal its own, or of `shim pack` and `shim unpack` ([`copy`]).
@@ -18,6 +19,7 @@
 //! The supervisor of a singleton also has a fence: a deadline at which it kills the program, unless the agent extends it.
 
 mod background;
+mod bounded;
 mod check;
 mod command;
 mod copy;
@@ -76,9 +78,10 @@ pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
         [Some("pack"), _, _] => copy::pack(&PathBuf::from(&args[1]), &PathBuf::from(&args[2])),
         [Some("unpack"), _, _] => copy::unpack(&PathBuf::from(&args[1]), &PathBuf::from(&args[2])),
         [Some("session"), _, Some(agent), _, ..] => session::run(&PathBuf::from(&args[1]), agent, &args[3..]),
-        [Some("check"), _, Some(_), _, ..] => {
-            check::run(&PathBuf::from(&args[1]), &args[2], &PathBuf::from(&args[3]), &args[4..])
+        [Some("check"), _, Some(limit), _, ..] => {
+            check::run(&PathBuf::from(&args[1]), limit, &PathBuf::from(&args[3]), &args[4..])
         }
+        [Some("bounded"), Some(limit), Some(user), _, ..] => bounded::run(limit, user, &args[3], &args[4..]),
         _ => FAILED,
     }
 }

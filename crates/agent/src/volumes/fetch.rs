@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use icefield_api::{CopyFailure, CopyProgress, CopyState};
 use icefield_archive::ExactUnpackError;
-use icefield_client::{Http, HttpOptions};
+use icefield_client::{Http, HttpOptions, send_untrusted};
 use icefield_pki::ExpectedPeer;
 use icefield_plan::VolumeFetch;
 use icefield_spec::Bytes;
@@ -101,7 +101,7 @@ async fn attempt(
             Http::new(options, Some(keyring.client_config(ExpectedPeer::Node(fetch.from.clone()))))
         }
     };
-    let answer = timeout(ANSWER, http.client().get(url).send()).await;
+    let answer = timeout(ANSWER, send_untrusted(http.client().get(url))).await;
     let answer = answer.map_err(|_| FailedAttempt::Unreachable("it does not answer in time".into()))?;
     let answer = answer.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
     match answer.status().as_u16() {

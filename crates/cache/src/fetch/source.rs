@@ -2,7 +2,7 @@ use std::sync::Mutex;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-use icefield_client::Http;
+use icefield_client::{Http, send_untrusted};
 use reqwest::header::{CONTENT_RANGE, RANGE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
@@ -115,7 +115,7 @@ impl Source {
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
         }
-        let answer = request.send().await;
+        let answer = if self.peer { send_untrusted(request).await } else { request.send().await };
         if answer.as_ref().is_err_and(reqwest::Error::is_connect) {
             self.avoid_for(DOWN);
         }

@@ -1,4 +1,3 @@
-use std::future::ready;
 use std::io;
 use std::time::Duration;
 
@@ -6,10 +5,10 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use bytes::BytesMut;
-use futures_util::StreamExt;
+use bytes::Bytes;
 use futures_util::stream::unfold;
 use icefield_api::{AgentUrl, ErrorBody, ErrorCode, Line, TIMED_LOG};
+use icefield_client::{read_body, send_untrusted};
 use icefield_cluster::State;
 use icefield_spec::Name;
 use serde::de::DeserializeOwned;
@@ -90,7 +89,7 @@ impl AgentClient {
     {
         let answer = self.get(path, patience).await?;
         let value = match read(answer, most, patience).await {
-            Some(whole) => body::json(whole.freeze()).await.ok(),
+            Some(whole) => body::json(whole).await.ok(),
             None => None,
         };
         value.ok_or_else(|| {
@@ -136,7 +135,7 @@ impl AgentClient {
         body: reqwest::Body,
         patience: Duration,
     ) -> Result<reqwest::Response, Failure> {
-        let asked = self.http.request(method, format!("{}{path}", self.url)).body(body).send();
+        let asked = send_untrusted(self.http.request(method, format!("{}{path}", self.url)).body(body));
         match tokio::time::timeout(patience, asked).await {
             Ok(Ok(answer)) if answer.status().is_success() => Ok(answer),
             Ok(Ok(answer)) => Err(self.refusal(answer, patience).await),
@@ -172,16 +171,9 @@ impl AgentClient {
     }
 }
 
-/// Reads a whole answer. Returns `None` if it has more than `most` bytes, takes longer than `patience`, or breaks off.
-async fn read(answer: reqwest::Response, most: usize, patience: Duration) -> Option<BytesMut> {
-    let all = answer.bytes_stream().map(Result::ok).fold(Some(BytesMut::new()), move |all, chunk| {
-        let all = all.zip(chunk).filter(|(all, chunk)| all.len() + chunk.len() <= most);
-        ready(all.map(|(mut all, chunk)| {
-            all.extend_from_slice(&chunk);
-            all
-        }))
-    });
-    tokio::time::timeout(patience, all).await.ok()?
+/// Reads an answer up to `most` bytes. Returns `None` if it takes longer than `patience`, or breaks off.
+async fn read(answer: reqwest::Response, most: usize, patience: Duration) -> Option<Bytes> {
+    tokio::time::timeout(patience, read_body(answer, most)).await.ok()?.ok()
 }
 
 #[cfg(test)]

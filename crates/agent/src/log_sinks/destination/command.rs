@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::future::pending;
 use std::io;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use icefield_spec::Name;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
@@ -21,6 +21,7 @@ pub(in crate::log_sinks) struct CommandSink {
     pub(super) node: Name,
     pub(super) environment: BTreeMap<String, String>,
     pub(super) user: Option<u32>,
+    pub(super) shim: Vec<OsString>,
 }
 
 impl CommandSink {
@@ -29,35 +30,30 @@ impl CommandSink {
     /// The number of bytes of its standard error that are read for the message.
     const OUTPUT: usize = 512;
 
-    /// Runs the program with these lines. It has accepted them if it ends with status 0.
+    /// Runs the program with these lines. It has accepted them if it ends with status 0. Processes that it leaves behind are killed.
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
-        let Some((program, arguments)) = self.command.split_first() else { return Err(Failure::new("no command")) };
+        let (Some(program), Some((shim, shim_arguments))) = (self.command.first(), self.shim.split_first()) else {
+            return Err(Failure::new("no command"));
+        };
         let failed = |reason: String| Failure::new(format!("{program}: {reason}"));
-        let mut command = Command::new(program);
-        command.args(arguments).env_clear().envs(&self.environment).current_dir("/").process_group(0);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-        if let Some(user) = self.user {
-            command.uid(user).gid(user);
-        }
+        let user = self.user.map(|user| user.to_string()).unwrap_or_default();
+        // The shim is not killed with this task, because it still has to kill what the program has started.
+        let mut command = Command::new(shim);
+        command.args(shim_arguments).args(["bounded", &Self::END.as_millis().to_string(), &user]).args(&self.command);
+        command.env_clear().envs(&self.environment).current_dir("/").process_group(0);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let begun = Instant::now();
         let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
-        let group = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let mut output = Vec::new();
-        let ended = timeout(Self::END, run(&mut child, &self.encode(lines), &mut output)).await;
-        match ended {
-            Err(_) => {
-                if let Some(group) = group {
-                    // The child was not waited for, so its process id cannot have been reused.
-                    let _ = kill_process_group(group, Signal::KILL);
-                }
-                Err(failed(format!("did not end within {} seconds", Self::END.as_secs())))
-            }
+        match timeout(Self::END * 2, run(&mut child, &self.encode(lines), &mut output)).await {
             Ok(Err(error)) => Err(failed(error.to_string())),
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => {
+            Ok(Ok(status)) if begun.elapsed() < Self::END => {
                 let output = String::from_utf8_lossy(&output);
                 let last = output.trim().lines().next_back().unwrap_or_default();
                 Err(failed(format!("{status} {last}").trim_end().to_owned()))
             }
+            _ => Err(failed(format!("did not end within {} seconds", Self::END.as_secs()))),
         }
     }
 

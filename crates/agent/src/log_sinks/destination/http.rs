@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_api::SecretValue;
-use icefield_client::{Http, HttpOptions, read_body};
+use icefield_client::{Http, HttpOptions, read_body, send_untrusted};
 use icefield_spec::{HttpEndpoint, Name};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
@@ -106,7 +106,7 @@ impl HttpSink {
             true => Failure::new(format!("{} does not answer in time", self.url)),
             false => Failure::new(format!("{}: {}", self.url, root_cause(&error))),
         };
-        let answer = request.timeout(self.patience).send().await.map_err(failed)?;
+        let answer = send_untrusted(request.timeout(self.patience)).await.map_err(failed)?;
         let status = answer.status();
         let pause = answer.headers().get(RETRY_AFTER).cloned();
         let text = read_body(answer, Self::ANSWER).await;
@@ -152,6 +152,7 @@ mod tests {
             authorities: "/nowhere".into(),
             environment: BTreeMap::new(),
             user: None,
+            shim: Vec::new(),
         };
         HttpSink::new(&endpoint, &secrets, Format::Otlp, &context).unwrap()
     }

@@ -8,6 +8,7 @@ mod syslog;
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ pub(crate) struct NodeContext {
     pub(crate) environment: BTreeMap<String, String>,
     /// The number of the user and the group that commands run as, if it is not the agent's user.
     pub(crate) user: Option<u32>,
+    /// The command that starts a shim.
+    pub(crate) shim: Vec<OsString>,
 }
 
 /// The other end of a log sink.
@@ -102,6 +105,7 @@ impl Destination {
                 node,
                 environment: context.environment.clone(),
                 user: context.user,
+                shim: context.shim.clone(),
             }),
         })
     }
