@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
 use icefield_api::ClosurePeers;
 use icefield_cache::{
     Cache, CacheInfo, Closures, FetchOptions, Fetcher, Folder, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
@@ -50,6 +50,10 @@ const CONNECTIONS: usize = 256;
 const AT_ONCE: usize = 4;
 /// The time that a server may take to say which nodes have a closure. Without an answer, only the configured caches are asked.
 const ANSWER: Duration = Duration::from_secs(5);
+/// The same time for a package. It is longer, because without an answer the package comes from the servers, which are busy then.
+const PACKAGE_ANSWER: Duration = Duration::from_secs(30);
+/// The pause before the servers are asked again.
+const RETRY: Duration = Duration::from_millis(500);
 /// The time for which servers are not asked again about a closure that this node does not need.
 const NOT_OURS: Duration = Duration::from_secs(5);
 /// The time for which a closure that others have asked for is kept, if this node does not come to need it.
@@ -75,8 +79,11 @@ pub(crate) struct Exchange {
 }
 
 /// A closure that is being fetched.
+#[derive(Clone)]
 struct Download {
     fetcher: Arc<Fetcher>,
+    /// The packing of a package that is unpacked here. Until it has ended, the fetcher would download the package again.
+    packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
 }
 
@@ -150,12 +157,12 @@ impl Exchange {
         let hash = hash_of(path).filter(|_| self.has_peers)?;
         let fetcher = {
             let _alone = self.beginning.lock().await;
-            let peers = self.find_peers(hash).await;
+            let peers = self.find_peers(hash, ANSWER).await.unwrap_or_default();
             let is_asked = |url: &String| peer_security::without_nix(url).is_some();
             if peers.peers.is_empty() && !self.sources.substituters.iter().any(is_asked) {
                 return None;
             }
-            self.begin(hash, path, &peers)?
+            self.begin(hash, path, &peers)?.fetcher
         };
         match LocalCache::open(fetcher, &self.sources).await {
             Ok(cache) => Some(cache),
@@ -173,22 +180,29 @@ impl Exchange {
         self.clear(hash);
     }
 
-    /// Returns the nodes that have a closure, according to the leading server. There are none if no server answers.
-    async fn find_peers(&self, hash: PathHash) -> ClosurePeers {
+    /// Returns the nodes that have a closure, according to the leading server, or `None` if it does not answer within `patience`.
+    async fn find_peers(&self, hash: PathHash, patience: Duration) -> Option<ClosurePeers> {
         if !self.has_peers {
-            return ClosurePeers::default();
+            return None;
         }
-        let client = self.servers.client();
-        let answer = timeout(ANSWER, client.closure_peers(&self.node, hash.as_str())).await;
-        match answer {
-            Ok(Ok(peers)) => return peers,
-            Ok(Err(error)) => tracing::debug!(%hash, %error, "no server says who has it"),
-            Err(_) => tracing::debug!(%hash, "no server says in time who has it"),
-        }
-        ClosurePeers::default()
+        let ask = async {
+            loop {
+                match self.servers.client().closure_peers(&self.node, hash.as_str()).await {
+                    Ok(peers) => return Some(peers),
+                    Err(error) => {
+                        tracing::debug!(%hash, %error, "no server says who has it");
+                        if !error.is_passing() {
+                            return None;
+                        }
+                    }
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        timeout(patience, ask).await.ok()?
     }
 
-    fn begin(&self, hash: PathHash, path: &StorePath, peers: &ClosurePeers) -> Option<Arc<Fetcher>> {
+    fn begin(&self, hash: PathHash, path: &StorePath, peers: &ClosurePeers) -> Option<Download> {
         let packages = path.is_package();
         if self.trusted.is_empty() && !packages {
             return None;
@@ -210,9 +224,10 @@ impl Exchange {
         };
         let options = FetchOptions { unpack: true, packages, at_once: AT_ONCE, ..FetchOptions::default() };
         let fetcher = Fetcher::with(options, folder, Some(peers), upstreams, self.trusted.clone());
-        let download = Download { fetcher: Arc::clone(&fetcher), since: Instant::now() };
-        self.downloads().insert(hash, download);
-        Some(fetcher)
+        let packing = packages.then(|| self.pack_own(&fetcher, path).shared());
+        let download = Download { fetcher, packing, since: Instant::now() };
+        self.downloads().insert(hash, download.clone());
+        Some(download)
     }
 
     /// Deletes closures that others have asked for and that this node did not come to need.
@@ -239,16 +254,16 @@ impl Exchange {
         self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the fetcher of a closure that another node asks for, if this node needs that closure as well. If necessary, it
+    /// Returns the download of a closure that another node asks for, if this node needs that closure as well. If necessary, it
     /// begins to fetch it.
-    async fn fetcher_for_peer(&self, hash: PathHash) -> Option<Arc<Fetcher>> {
-        let known = || self.downloads().get(&hash).map(|one| Arc::clone(&one.fetcher));
-        if let Some(fetcher) = known() {
-            return Some(fetcher);
+    async fn download_for_peer(&self, hash: PathHash) -> Option<Download> {
+        let known = || self.downloads().get(&hash).cloned();
+        if let Some(download) = known() {
+            return Some(download);
         }
         let _alone = self.beginning.lock().await;
-        if let Some(fetcher) = known() {
-            return Some(fetcher);
+        if let Some(download) = known() {
+            return Some(download);
         }
         {
             let mut not_ours = self.not_ours.lock().unwrap_or_else(PoisonError::into_inner);
@@ -257,22 +272,24 @@ impl Exchange {
                 return None;
             }
         }
-        let peers = self.find_peers(hash).await;
+        let peers = self.find_peers(hash, ANSWER).await?;
         let Some(path) = &peers.path else {
             self.not_ours.lock().unwrap_or_else(PoisonError::into_inner).insert(hash, Instant::now());
             return None;
         };
-        let fetcher = self.begin(hash, path, &peers)?;
-        if path.is_package() {
-            self.pack_own(&fetcher, path).await;
-        }
-        Some(fetcher)
+        self.begin(hash, path, &peers)
     }
 }
 
 impl Closures for Exchange {
     fn fetcher(&self, hash: PathHash) -> BoxFuture<'_, Option<Arc<Fetcher>>> {
-        self.fetcher_for_peer(hash).boxed()
+        Box::pin(async move {
+            let download = self.download_for_peer(hash).await?;
+            if let Some(packing) = download.packing {
+                packing.await;
+            }
+            Some(download.fetcher)
+        })
     }
 }
 

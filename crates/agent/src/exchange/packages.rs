@@ -1,11 +1,12 @@
 use std::fs::File;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use icefield_cache::{Fetcher, Packages, StoreDir};
 use icefield_spec::StorePath;
 use tokio::task::spawn_blocking;
 
-use super::Exchange;
+use super::{Exchange, PACKAGE_ANSWER};
 
 impl Exchange {
     /// Fetches a package, from other nodes if possible, and returns its NAR. [`Self::close`] deletes that again.
@@ -21,7 +22,10 @@ impl Exchange {
             let known = self.downloads().get(&hash).map(|one| Arc::clone(&one.fetcher));
             match known {
                 Some(fetcher) => Some(fetcher),
-                None => self.begin(hash, path, &self.find_peers(hash).await),
+                None => {
+                    let peers = self.find_peers(hash, PACKAGE_ANSWER).await.unwrap_or_default();
+                    self.begin(hash, path, &peers).map(|download| download.fetcher)
+                }
             }
         };
         let fetcher = fetcher.ok_or("this node cannot store what it fetches; its log says more")?;
@@ -33,20 +37,23 @@ impl Exchange {
         Ok(nar)
     }
 
-    /// Packs a package that is unpacked here again, for another node that asks for it.
-    pub(super) async fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) {
+    /// Starts to pack a package again for other nodes, if it is unpacked here. The returned future waits for the end of that.
+    pub(super) fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
         let folder = self.packages.path(path.base_name());
         let packages = Packages::over(Arc::clone(fetcher.folder()));
         let packed =
             spawn_blocking(
                 move || if folder.exists() { packages.pack(&folder, &mut |_| true).map(drop) } else { Ok(()) },
             );
-        match packed.await {
-            Ok(Ok(())) => {}
-            // The other node gets it from somewhere else.
-            Ok(Err(error)) => tracing::warn!(%path, %error, "a package cannot be passed on"),
-            Err(error) => tracing::debug!(%error, "packing was ended"),
-        }
+        let path = path.clone();
+        Box::pin(async move {
+            match packed.await {
+                Ok(Ok(())) => {}
+                // The other node gets it from somewhere else.
+                Ok(Err(error)) => tracing::warn!(%path, %error, "a package cannot be passed on"),
+                Err(error) => tracing::debug!(%error, "packing was ended"),
+            }
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use super::app::{App, name};
 use super::failure::Failure;
+use super::lineups::Lineup;
 use super::watch;
 
 /// The time for which a lineup is reused: many nodes ask for the same closure at the same time.
@@ -36,17 +37,20 @@ pub(crate) async fn peers(
         return Err(Failure::invalid(message));
     }
     let now = app.clock.now();
+    let state = app.group.state().await;
     let recent = {
         let mut lineups = app.lineups.lock().unwrap_or_else(PoisonError::into_inner);
-        lineups.retain(|_, (at, _)| now - *at < GOOD);
-        lineups.get(&hash).map(|(_, lineup)| Arc::clone(lineup))
+        lineups.retain(|_, lineup| now - lineup.made_at < GOOD);
+        // A node that got its replica since then has no place in it, and would fetch from the origin.
+        let is_usable =
+            |lineup: &&Lineup| lineup.version == state.version || lineup.distribution.path_for(&node).is_some();
+        lineups.get(&hash).filter(is_usable).map(|lineup| Arc::clone(&lineup.distribution))
     };
     let lineup = match recent {
         Some(lineup) => lineup,
         None => {
-            let state = app.group.state().await;
             let lineup = Arc::new(app.leading.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
-            let kept = (now, Arc::clone(&lineup));
+            let kept = Lineup { made_at: now, version: state.version, distribution: Arc::clone(&lineup) };
             app.lineups.lock().unwrap_or_else(PoisonError::into_inner).insert(hash, kept);
             lineup
         }

@@ -1,9 +1,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use icefield_api::StateVersion;
 use icefield_cluster::view::ClosureDistribution;
 use icefield_spec::Timestamp;
 
-/// The lineups that were made lately, by the hash at the beginning of the closure's path in the store. Each comes with
-/// the time when it was made.
-pub(crate) type Lineups = HashMap<String, (Timestamp, Arc<ClosureDistribution>)>;
+/// The lineups that were made lately, by the hash at the beginning of the closure's path in the store.
+pub(crate) type Lineups = HashMap<String, Lineup>;
+
+/// The order in which nodes get a closure from each other, as it was at one time.
+pub(crate) struct Lineup {
+    pub(super) made_at: Timestamp,
+    /// The version of the state that it was made from.
+    pub(super) version: StateVersion,
+    pub(super) distribution: Arc<ClosureDistribution>,
+}
