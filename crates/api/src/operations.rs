@@ -124,7 +124,7 @@ operations! {
     SteerRollout(RolloutAction) -> RolloutAnswer =
         post("rollout", "/v1/services/{service}/rollout", Deployer, Write);
     /// Sets the number of replicas without changing the file.
-    ScaleService(ScaleRequest) -> ScaleAnswer = post("scale", "/v1/services/{service}/scale", Deployer, Write);
+    ScaleService(ScaleRequest) -> ScaleAnswer = post("scale", "/v1/services/{service}/scale", Deployer, Compute);
     /// Returns the addresses of a service's healthy replicas.
     GetEndpoints() -> ServiceEndpoints =
         get("endpoints", "/v1/services/{service}/endpoints", Known, Read).query(WATCH);

@@ -13,7 +13,7 @@ pub enum RequestKind {
     Read,
     /// Small changes.
     Write,
-    /// Requests that need placement: plans, applies, explanations, better layouts.
+    /// Requests that need placement: plans, applies, scales, explanations, better layouts. Their handlers may block.
     Compute,
     /// Logs of replicas, as long as somebody reads them.
     Stream,

@@ -204,6 +204,8 @@ impl Server {
             secret_reads: Default::default(),
             request_clock: Default::default(),
             search_lock,
+            status_turn: Default::default(),
+            look_turn: Default::default(),
             lineups: Default::default(),
             admission: Admission::new(),
             parse_memory: ParseMemory::new(),

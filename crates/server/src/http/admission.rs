@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use hyper::body::Body as _;
 use icefield_api::{BodySize, RequestKind};
 
@@ -79,12 +79,18 @@ impl Admission {
 
     /// Refuses a request, before its body is read, if it could not be let in.
     pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), Failure> {
+        self.check_answers(requester)?;
+        self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
+    }
+
+    /// Refuses a requester whose unread answers hold more than its share of memory.
+    fn check_answers(&self, requester: &Requester) -> Result<(), Failure> {
         if let Err(NoShare::OwnLimit(bytes)) = self.answers.check(requester, 0) {
             let message =
                 format!("{} MiB of answers to you wait to be read; read them, or end their requests", bytes >> 20);
             return Err(Failure::overloaded(message));
         }
-        self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
+        Ok(())
     }
 
     /// Starts to account for a request body, which does not hold any memory yet.
@@ -106,6 +112,12 @@ impl Admission {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
             || matches!(kind, RequestKind::Stream | RequestKind::Session);
         let Admitted { place, requester, .. } = admitted;
+        // Requests that were let in together get their answers later. Those that only read can be repeated.
+        if matches!(kind, RequestKind::Read | RequestKind::Watch)
+            && let Err(failure) = self.check_answers(&requester)
+        {
+            return failure.into_response();
+        }
         let share = match response.body().size_hint().exact() {
             Some(0) => return response,
             Some(size) if !on_its_way => {
@@ -147,8 +159,6 @@ fn too_many(kind: RequestKind, why: NoShare) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use axum::response::IntoResponse;
-
     use super::*;
 
     fn user(name: &str) -> Arc<Requester> {
@@ -198,6 +208,19 @@ mod tests {
         let logs: Vec<_> = std::iter::from_fn(|| ask(RequestKind::Stream, &vera, 1).ok()).collect();
         assert!(logs.len() > 50 && logs.len() < request_limit(RequestKind::Stream).total / 2, "{}", logs.len());
         assert!(ask(RequestKind::Stream, &adam, 1).is_ok());
+    }
+
+    #[test]
+    fn requests_that_were_let_in_together_do_not_exceed_the_memory_for_answers() {
+        let admission = Admission::new();
+        let admitted: Vec<_> =
+            (0..100).map(|_| admit(&admission, RequestKind::Watch, &user("vera")).unwrap()).collect();
+        let large = bytes::Bytes::from(vec![0; 32 << 20]);
+        let answer =
+            |admitted| admission.charge_until_sent(admitted, RequestKind::Watch, large.clone().into_response());
+        let answers: Vec<Response> = admitted.into_iter().map(answer).collect();
+        let held = answers.iter().filter(|answer| answer.status() == 200).count() * large.len();
+        assert!((1..=ANSWERS / 2).contains(&held), "{held}");
     }
 
     #[test]

@@ -60,6 +60,10 @@ pub(crate) struct App {
     pub(crate) request_clock: std::sync::Mutex<RequestClock>,
     /// Locked while a search for a better layout is running.
     pub(crate) search_lock: Arc<Mutex<()>>,
+    /// Locked while a status is made and written.
+    pub(crate) status_turn: Arc<Mutex<()>>,
+    /// Locked by the one request that may wait for the observations in [`App::look`].
+    pub(crate) look_turn: Mutex<()>,
     /// The orders in which nodes get recently requested closures from each other.
     pub(crate) lineups: std::sync::Mutex<Lineups>,
     /// Decides which requests are let in.
@@ -217,6 +221,8 @@ impl App {
         state: Arc<State>,
         look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, Failure> {
+        // Heartbeats need the same lock, and get it in the order of arrival. They must not wait behind hundreds of readers.
+        let _turn = self.look_turn.lock().await;
         let seen = self.leading.hold().await;
         super::blocking::blocking(move || look(&state, seen.as_ref())).await
     }

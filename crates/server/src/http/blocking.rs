@@ -1,4 +1,9 @@
+use std::future::poll_fn;
+use std::pin::pin;
+
 use icefield_api::ErrorCode;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::block_in_place;
 
 use super::failure::Failure;
 
@@ -8,4 +13,35 @@ pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Se
         tracing::error!(%error, "an answer could not be computed; this is a mistake in icefield");
         Failure::new(ErrorCode::Internal, "this server made a mistake; its log says more")
     })
+}
+
+/// Runs a future that may compute for a long time between its waits. The other tasks move to another thread meanwhile.
+///
+/// Unlike [`blocking`], this leaves no work behind when it is dropped. So a client that hangs up does not get its place
+/// back while the server still computes for it.
+pub(super) async fn may_block<F: Future>(future: F) -> F::Output {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return future.await;
+    }
+    let mut future = pin!(future);
+    poll_fn(|context| block_in_place(|| future.as_mut().poll(context))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_it_computes() {
+        let computation = may_block(async {
+            tokio::task::yield_now().await;
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            receiver.recv_timeout(Duration::from_secs(10))
+        });
+        assert_eq!(tokio::spawn(computation).await.unwrap(), Ok(()));
+    }
 }

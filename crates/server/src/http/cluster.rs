@@ -7,13 +7,14 @@ use icefield_api::{Event, EventKind, Events, Line, NoteAnswer, NoteRequest, SCHE
 use icefield_cluster::{Command, view};
 
 use super::app::App;
+use super::blocking::blocking;
 use super::failure::Failure;
-use super::reading::{Answer, Read};
+use super::reading::{Answer, Encoded, Read};
 use super::watch::{self, IndexSource, Watch};
 use super::write::JsonWrite;
 
 /// Returns the status of the cluster.
-pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Status>, Failure> {
+pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Encoded<Status>, Failure> {
     let watch: Watch = watch::query(&uri)?;
     Read::new(&app, watch.stale).await?;
     let index = || async {
@@ -31,8 +32,14 @@ pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Answ
         Some(seen) => Some(Status { stale, ..view::status(state, seen, servers) }),
         None => stale.map(|stale| view::stale_status(state, servers, stale)),
     };
-    let status = app.look(Arc::clone(&read.state), look).await?;
-    Ok(read.answer(status.ok_or_else(Failure::not_leader)?))
+    // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
+    let turn = Arc::clone(&app.status_turn).lock_owned().await;
+    let status = app.look(Arc::clone(&read.state), look).await?.ok_or_else(Failure::not_leader)?;
+    blocking(move || {
+        let _turn = turn;
+        read.answer(status).encode()
+    })
+    .await
 }
 
 /// Returns the events, oldest first.

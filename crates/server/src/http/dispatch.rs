@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::admission::{Admitted, BodyBudget};
 use super::app::App;
+use super::blocking::may_block;
 use super::body;
 use super::failure::{Failure, is_maybe_done, is_retryable};
 use super::forward::{self, ForwardError};
@@ -100,11 +101,22 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), Failure> {
     }
 }
 
+/// Checks a request's permission and runs its handler on this server.
+///
+/// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also
+/// copying a spec and writing the answer. So all of it runs where it cannot hold up Raft.
+async fn handle(app: &Arc<App>, operation: &'static Operation, request: Request, next: Next) -> Response {
+    match operation.kind {
+        RequestKind::Compute => Box::pin(may_block(guard(app, operation, request, next))).await,
+        _ => guard(app, operation, request, next).await,
+    }
+}
+
 /// Returns this server's own answer, marked as possibly out of date. That includes the answer that something does not
 /// exist.
 async fn own_answer(app: &Arc<App>, operation: &'static Operation, parts: Parts, body: Bytes, next: Next) -> Response {
     let stale = app.stale(&*app.group.state().await).header();
-    let mut response = guard(app, operation, Request::from_parts(parts, Body::from(body)), next).await;
+    let mut response = handle(app, operation, Request::from_parts(parts, Body::from(body)), next).await;
     if let Ok(stale) = HeaderValue::from_str(&stale) {
         response.headers_mut().entry(HeaderName::from_static(Stale::HEADER)).or_insert(stale);
     }
@@ -130,7 +142,7 @@ async fn leaders_answer(
         match now {
             Leader::Me(_) => {
                 let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-                let response = guard(app, operation, request, next.clone()).await;
+                let response = handle(app, operation, request, next.clone()).await;
                 if !is_retryable(response.headers()) || forwarded || Instant::now() >= until {
                     return Ok(response);
                 }

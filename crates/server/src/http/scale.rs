@@ -7,7 +7,6 @@ use icefield_cluster::access::check_overreach;
 use icefield_cluster::{Command, view};
 
 use super::app::App;
-use super::blocking::blocking;
 use super::failure::Failure;
 use super::names::{adapt_names, named};
 use super::rollouts::{absent, check_upgraded};
@@ -29,10 +28,10 @@ pub(crate) async fn scale(
         if !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(&service)) {
             return Err(absent(&service));
         }
-        let mut next = checked(&app, state.scaled_spec(&service, replicas)?).await?;
+        let mut next = checked(&app, state.scaled_spec(&service, replicas)?)?;
         adapt_names(&app, &mut next).await?;
         check_overreach(&state, &next, &namespaces)?;
-        let mut plan = blocking(move || view::plan_report(&state, &next.resolve())).await?;
+        let mut plan = view::plan_report(&state, &next.resolve());
         plan.unplaced.retain(|replica| replica.service == service);
         if !plan.unplaced.is_empty() && !allow_unplaced {
             return Err(unplaced(&plan).into());

@@ -14,7 +14,6 @@ use serde::Deserialize;
 
 use super::agents::AgentClient;
 use super::app::App;
-use super::blocking::blocking;
 use super::failure::Failure;
 use super::names::named;
 use super::reading::{Answer, Read, add_age_header};
@@ -31,9 +30,7 @@ pub(crate) async fn explain(
     let read = Read::of(&app, &uri).await?;
     let service = named(&read.state, &service, &sender.author.namespaces)?;
     let absent = Failure::not_found(format!("there is no service {service}"));
-    let state = Arc::clone(&read.state);
-    let explanation = blocking(move || view::explain(&state, &service)).await?;
-    let explanation = explanation.ok_or(absent)?;
+    let explanation = view::explain(&read.state, &service).ok_or(absent)?;
     Ok(read.answer(ServiceExplanation { stale: read.stale, ..explanation }))
 }
 

@@ -15,21 +15,21 @@ use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, SETTINGS_SCHEMA};
 use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
 use super::app::{App, outdated, settle};
-use super::blocking::blocking;
+use super::blocking::may_block;
 use super::body::JsonBody;
 use super::failure::Failure;
 use super::names::adapt_names;
 use super::packages::{check_stored, unsent};
-use super::reading::{Answer, Read};
+use super::reading::{Answer, Encoded, Read};
 use super::secrets::resolved;
 use super::sender::Sender;
 use super::write::JsonWrite;
 
 /// Returns the spec in force.
-pub(crate) async fn spec(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Spec>, Failure> {
+pub(crate) async fn spec(State(app): State<Arc<App>>, uri: Uri) -> Result<Encoded<Spec>, Failure> {
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec.as_ref().ok_or_else(|| Failure::not_found("no spec has been applied yet"))?;
-    Ok(read.answer(Spec::clone(spec)))
+    Ok(may_block(async { read.answer(Spec::clone(spec)).encode() }).await)
 }
 
 /// Returns the history of the specs that were put in force, newest first.
@@ -45,7 +45,7 @@ pub(crate) async fn past_spec(
     State(app): State<Arc<App>>,
     Path(version): Path<String>,
     uri: Uri,
-) -> Result<Answer<Spec>, Failure> {
+) -> Result<Encoded<Spec>, Failure> {
     let number: StateVersion =
         version.parse().map_err(|_| Failure::invalid(format!("{version:?} is not a version")))?;
     let read = Read::of(&app, &uri).await?;
@@ -53,7 +53,7 @@ pub(crate) async fn past_spec(
         let kept: Vec<String> = read.state.kept_versions().iter().map(ToString::to_string).collect();
         Failure::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
     })?;
-    Ok(read.answer(Spec::clone(&spec)))
+    Ok(may_block(async { read.answer(Spec::clone(&spec)).encode() }).await)
 }
 
 /// Returns the changes that an apply would make.
@@ -63,13 +63,13 @@ pub(crate) async fn plan(
     body: JsonBody<ApplyRequest>,
 ) -> Result<Json<PlanReport>, Failure> {
     let request = body.parse().await?;
-    let mut spec = checked(&app, request.spec).await?;
+    let mut spec = checked(&app, request.spec)?;
     adapt_names(&app, &mut spec).await?;
     let state = app.state().await?;
     check_priorities(&state, &spec)?;
     check_drivers(&state, &spec)?;
     check_data(&state, &spec)?;
-    let (_, report) = report(state, spec, &sender.author.namespaces).await?;
+    let (_, report) = report(&state, spec, &sender.author.namespaces)?;
     Ok(Json(report))
 }
 
@@ -81,7 +81,7 @@ pub(crate) async fn apply(
     /// The maximum number of times that the plan is made, because something may change while it is being made.
     const TURNS: usize = 10;
     let ApplyRequest { spec, allow_unplaced, expect } = body.parse().await?;
-    let mut declared = checked(&app, spec).await?;
+    let mut declared = checked(&app, spec)?;
     adapt_names(&app, &mut declared).await?;
     let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
     check_readable(&app, &declared).await?;
@@ -91,7 +91,7 @@ pub(crate) async fn apply(
     loop {
         turn += 1;
         let state = app.state().await?;
-        let (spec, plan) = report(Arc::clone(&state), declared.clone(), &namespaces).await?;
+        let (spec, plan) = report(&state, declared.clone(), &namespaces)?;
         let revision = spec.revision();
         let applied = match app.previous_outcome(&write, &state) {
             Some(first) => first,
@@ -266,16 +266,10 @@ fn check_plan(
 }
 
 /// Checks a spec without regard to the state. Its templates are tried out in a process with limits: they are programs,
-/// and anybody may have written them.
-pub(super) async fn checked(app: &App, mut spec: Spec) -> Result<Spec, Failure> {
+/// and anybody may have written them. Blocks until that process has ended.
+pub(super) fn checked(app: &App, mut spec: Spec) -> Result<Spec, Failure> {
     spec.with_namespaces().map_err(|same| Failure::new(ErrorCode::InvalidSpec, same.to_string()))?;
-    let templates = app.templates.clone();
-    let check = move || {
-        let problems = templates.check(&spec);
-        (spec, problems)
-    };
-    let (spec, problems) = blocking(check).await?;
-    invalid(&problems)?;
+    invalid(&app.templates.check(&spec))?;
     invalid(&unsent(&spec))?;
     Ok(spec)
 }
@@ -293,19 +287,16 @@ fn invalid(problems: &Problems) -> Result<(), Failure> {
 }
 
 /// Returns the changes that a spec would make, and the spec with everything that the cluster fills in.
-async fn report(
-    state: Arc<icefield_cluster::State>,
+fn report(
+    state: &icefield_cluster::State,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
 ) -> Result<(ResolvedSpec, PlanReport), Failure> {
     state.check_cluster(&spec).map_err(Refusal::from)?;
     let scaled = state.scales.planned(&spec);
-    let spec = resolved(&state, spec, namespaces)?;
-    blocking(move || {
-        let report = PlanReport { scaled, ..view::plan_report(&state, &spec) };
-        (spec, report)
-    })
-    .await
+    let spec = resolved(state, spec, namespaces)?;
+    let report = PlanReport { scaled, ..view::plan_report(state, &spec) };
+    Ok((spec, report))
 }
 
 /// Returns the error that lists the replicas that would fit nowhere, with the reasons.
