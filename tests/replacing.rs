@@ -91,6 +91,16 @@ fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
 
 #[test]
 fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
+    replace_the_first_server_after_a_snapshot(|_| ());
+}
+
+#[test]
+fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
+    replace_the_first_server_after_a_snapshot(|cluster| cluster.take_address("s4", "s1"));
+}
+
+/// Lets s4 replace s1, which was the only server at the time of the newest snapshot. `prepare` runs before s4 starts.
+fn replace_the_first_server_after_a_snapshot(prepare: impl FnOnce(&mut SecureCluster)) {
     /// More notes than the 5,000 log entries after which a snapshot is made.
     const NOTES: usize = 5_200;
     let mut cluster = SecureCluster::start();
@@ -110,6 +120,7 @@ fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
     join(&mut cluster, "s1", "s2", None);
     join(&mut cluster, "s1", "s3", None);
     cluster.kill("s1");
+    prepare(&mut cluster);
     join(&mut cluster, "s2", "s4", Some("s1"));
     // Without s3, commits need the vote of the new server.
     cluster.kill("s3");

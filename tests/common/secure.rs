@@ -48,6 +48,11 @@ impl SecureCluster {
         self.ports.insert(server.to_owned(), free_port());
     }
 
+    /// Gives `server` the address of the stopped server `former`.
+    pub(crate) fn take_address(&mut self, server: &str, former: &str) {
+        self.ports.insert(server.to_owned(), self.ports[former]);
+    }
+
     /// Starts a server.
     pub(crate) fn server(&mut self, name: &str, more: &[&str]) {
         let address = self.address(name);

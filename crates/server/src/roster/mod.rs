@@ -101,6 +101,11 @@ impl PeerReports {
         (heard.as_of, heard.servers) = (as_of, servers);
     }
 
+    /// Returns the log index of the change of members that the stored list includes.
+    fn as_of(&self) -> LogIndex {
+        self.heard().as_of
+    }
+
     /// Stores which servers did not answer.
     fn miss(&self, silent: Vec<String>) {
         self.heard().silent = silent;

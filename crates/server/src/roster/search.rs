@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_client::{AskServers, SurveyResult};
+use icefield_client::{AskServers, ServerList, SurveyResult};
 use icefield_raft::{Group, Leader, Seat};
 use tokio::time::timeout;
 
@@ -17,7 +17,8 @@ pub struct Search<A> {
     pub group: Arc<Group>,
     /// The means to ask other servers.
     pub others: A,
-    /// The URLs of servers that the user has named. They are asked if none of the known ones answers.
+    /// The URLs of servers that the user has named. They are asked if none of the known ones answers, and while this
+    /// server joins.
     pub named: Vec<String>,
     /// Receives the servers that are found.
     pub peer_reports: Arc<PeerReports>,
@@ -43,7 +44,10 @@ impl<A: AskServers> Search<A> {
                 }
                 Ok(Err(_)) => return,
                 Err(_) if self.is_alone() => {
-                    self.ask(had_seat).await;
+                    self.ask_known(had_seat).await;
+                    if !had_seat {
+                        self.ask_named().await;
+                    }
                     pause = (pause * 2).min(Self::LONGEST);
                 }
                 Err(_) => pause = Self::PATIENCE,
@@ -67,7 +71,7 @@ impl<A: AskServers> Search<A> {
 
     /// Asks the others for the list of servers. `had_seat` distinguishes a removed server from one that has just
     /// joined: neither is in its own list.
-    async fn ask(&self, had_seat: bool) {
+    async fn ask_known(&self, had_seat: bool) {
         let seats = self.group.seats();
         let has_seat = self.has_seat();
         let others = seats.iter().filter(|seat| seat.member.name != self.group.name());
@@ -97,15 +101,37 @@ impl<A: AskServers> Search<A> {
         }
     }
 
+    /// Asks the servers that the user has named. A server that joins reads the log from its beginning, so those that it
+    /// knows may be long gone, and their addresses may belong to servers that know as little as it does.
+    async fn ask_named(&self) {
+        let own_change = *self.group.members().borrow();
+        if let Ok(SurveyResult { servers, as_of, .. }) = SurveyResult::of(self, &self.named, &[]).await
+            && as_of > own_change.max(self.peer_reports.as_of())
+        {
+            self.peer_reports.record(as_of, servers);
+        }
+    }
+
     /// Asks the servers with the URLs `known`. If fewer than a majority answer, it also asks the servers that their answers name.
     async fn ask_twice(&self, mut known: Vec<String>) -> Result<SurveyResult, A::Error> {
-        let result = SurveyResult::of(&self.others, &known, &self.named).await?;
+        let result = SurveyResult::of(self, &known, &self.named).await?;
         let others = result.servers.iter().filter(|server| server.name != self.group.name());
         let new: Vec<String> = others.map(|server| server.url.clone()).filter(|url| !known.contains(url)).collect();
         if result.by_majority || new.is_empty() {
             return Ok(result);
         }
         known.extend(new);
-        SurveyResult::of(&self.others, &known, &[]).await
+        SurveyResult::of(self, &known, &[]).await
+    }
+}
+
+impl<A: AskServers> AskServers for Search<A> {
+    type Error = A::Error;
+
+    /// Leaves out this server's own answer. It gets its own question if it has taken the address of a server that it knows.
+    async fn ask(&self, servers: &[String], most: usize) -> Result<Vec<ServerList>, A::Error> {
+        let mut answers = self.others.ask(servers, most).await?;
+        answers.retain(|answer| answer.name != self.group.name());
+        Ok(answers)
     }
 }
