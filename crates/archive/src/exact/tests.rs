@@ -148,7 +148,9 @@ fn a_hostile_archive_reaches_nothing_else() {
         archive.into_inner().unwrap()
     };
     let (file, link, target) = (EntryType::Regular, EntryType::Symlink, other.to_str().unwrap());
-    let attempts: [&[(&str, EntryType, &str)]; 7] = [
+    let attempts: [&[(&str, EntryType, &str)]; 9] = [
+        &[("data", link, target)],
+        &[("data", file, "x")],
         &[("../other/a", file, "x")],
         &[("/tmp/a", file, "x")],
         &[("data/../../other/a", file, "x")],

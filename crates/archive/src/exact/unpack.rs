@@ -130,7 +130,8 @@ impl Unpacker<'_> {
         let path = entry.path().ok().and_then(|path| plain(&path)).ok_or_else(unexpected)?;
         let Some(first) = path.components().next() else { return Ok(0) };
         let is = |name: &String| first.as_os_str().as_bytes() == name.as_bytes();
-        if self.names.is_some_and(|names| !names.iter().any(is)) {
+        let is_in_folder = path.components().nth(1).is_some() || entry.header().entry_type() == EntryType::Directory;
+        if self.names.is_some_and(|names| !is_in_folder || !names.iter().any(is)) {
             return Err(unexpected());
         }
         let target = self.to.join(&path);

@@ -25,6 +25,12 @@ pub(super) fn pack(
     };
     let selection = FileSelection::new(exclude)?;
     let top = std::fs::canonicalize(&folder).map_err(|error| failed(&error))?;
+    // The project may be a stranger's, whose link would ship this user's own files. Links further down are packed as links.
+    let project = std::fs::canonicalize(base.join(".")).map_err(|error| failed(&error))?;
+    if !top.starts_with(&project) {
+        let message = format!("a symbolic link leads from {path} out of the folder {}", project.display());
+        return Err(CommandError::new(message).hint("copy the files into that folder"));
+    }
     let mut is_wanted = |entry: &Path| {
         let wanted = entry.strip_prefix(&top).is_ok_and(|below| selection.has(below));
         if wanted {
@@ -72,6 +78,21 @@ impl FileSelection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_may_not_lead_out_of_the_project() {
+        let home = tempfile::tempdir().unwrap();
+        let project = home.path().join("project");
+        for folder in ["project/app", "private/keys"] {
+            std::fs::create_dir_all(home.path().join(folder)).unwrap();
+        }
+        std::os::unix::fs::symlink("app", project.join("inside")).unwrap();
+        std::os::unix::fs::symlink("../private", project.join("outside")).unwrap();
+        let packages = Packages::open(home.path().join("packages")).unwrap();
+        for (path, is_packed) in [(".", true), ("inside", true), ("outside", false), ("outside/keys", false)] {
+            assert_eq!(pack(&packages, &project, path, &[], &mut Vec::new()).is_ok(), is_packed, "{path}");
+        }
+    }
 
     #[test]
     fn names_are_left_out_at_any_depth_and_paths_in_one_place() {
