@@ -179,12 +179,9 @@ impl Group {
                 tasks.spawn(allow_elections(raft.clone(), after));
             }
         }
-        let log = Mutex::new(Some(log));
-        let tasks = Mutex::new(tasks);
-        let left = watch::Sender::new(false);
         Ok(Self {
             raft,
-            log,
+            log: Mutex::new(Some(log)),
             shared,
             proposer,
             confirmer,
@@ -197,8 +194,8 @@ impl Group {
             failure,
             full,
             stepping_down,
-            left,
-            tasks,
+            left: watch::Sender::new(false),
+            tasks: Mutex::new(tasks),
         })
     }
 

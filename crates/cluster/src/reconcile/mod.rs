@@ -5,8 +5,8 @@
 //! and rebalancing. It stops at the first of these with commands. So rollouts can rely on a placement that needs no
 //! changes.
 //!
-//! `health` judges which nodes are silent, and `troubles` which problems need an operator. `kept` holds the placement
-//! engine between two decisions and tells it only what has changed.
+//! `health` judges which nodes are silent, and `troubles` which problems need an operator. `incremental_planner`
+//! holds the placement engine between two decisions and tells it only what has changed.
 
 mod bases;
 mod config;

@@ -122,6 +122,12 @@ impl State<'_> {
                 return None;
             }
         }
+        Some(self.evenness_shift(model, rules, from, to))
+    }
+
+    /// Returns the change in the cost of uneven spreading if a replica moves between two nodes.
+    #[inline]
+    fn evenness_shift(&self, model: &Model<'_>, rules: &ServiceRules, from: u32, to: u32) -> i64 {
         let mut cost = 0;
         for even in &rules.evens {
             let left = model.domain(even.label, from);
@@ -134,7 +140,7 @@ impl State<'_> {
                 cost += even.step * (others(joined, 0) - others(left, 1));
             }
         }
-        Some(cost)
+        cost
     }
 
     fn occupied_after(&self, tally: usize, left: u32, joined: u32) -> u32 {
