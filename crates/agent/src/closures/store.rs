@@ -49,7 +49,7 @@ impl Closures {
     /// Returns the reason why a unit cannot start, if its closure is missing.
     pub(crate) fn missing_reason(&self, unit: &Unit, system: &str) -> Option<String> {
         let path = closure_of(unit, system).filter(|path| !self.present.contains(*path))?;
-        let name = if path.is_package() { format!("its files {}", path.short()) } else { path.to_string() };
+        let name = if path.is_package() { format!("its package {}", path.short()) } else { path.to_string() };
         Some(match self.failures.get(path) {
             Some(error) => format!("waits for {name}, which cannot be fetched: {error}"),
             None => format!("waits for {name}, which is being fetched"),

@@ -67,6 +67,10 @@ const REFRESH: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &LogsArgs) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
+    if arguments.since.zip(arguments.until).is_some_and(|(since, until)| since.0 > until.0) {
+        return Err(CommandError::new("--since is later than --until")
+            .hint("durations count back from now: --since 5m --until 1m"));
+    }
     let client = connect::require_to_read(cluster, arguments.stale)?;
     connect::runtime()?.block_on(async {
         let service = full_name(&client, &service).await?;

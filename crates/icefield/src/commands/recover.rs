@@ -64,6 +64,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
         recovered.version,
         match recovered.unconfirmed {
             0 => String::new(),
+            1 => "; one entry of its log was not known to be agreed on and is in force now".to_owned(),
             count => format!("; {count} entries of its log were not known to be agreed on and are in force now"),
         }
     ))?;

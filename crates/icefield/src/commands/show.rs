@@ -9,17 +9,17 @@ use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::{connect, output};
 
-/// Shows the whole configuration of a node as files
+/// Shows the whole configuration of a node
 ///
-/// These are the files that `icefield compile` writes, but for the node's present generation and with the store paths of
-/// everything that was built. Each file begins with a line that names it.
+/// Without --target, this is the node's present generation as its agent gets it, in JSON. With --target, it is the files that
+/// `icefield compile` writes, with the store paths of everything that was built. Each file begins with a line that names it.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     /// The node
     node: Name,
-    /// The format to show it in
+    /// Show it as the files of this format
     #[arg(long, value_parser = targets())]
-    target: Target,
+    target: Option<Target>,
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, CommandError> {
@@ -34,10 +34,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, Com
         return Err(CommandError::new(format!("node {node} has no generation"))
             .hint("`icefield node list` shows the nodes there are"));
     };
+    let Some(target) = arguments.target else {
+        output::json(&generation)?;
+        return Ok(0);
+    };
     let plans = [generation.plan];
     let [plan] = &plans;
-    let inexpressible = |error: EmitError| CommandError::new(error.to_string());
-    let emitter = Emitter::new(arguments.target, &spec, &plans).map_err(inexpressible)?;
+    let inexpressible = |error: EmitError| {
+        CommandError::new(error.to_string()).hint(format!("`icefield show {node}` shows all of it as JSON"))
+    };
+    let emitter = Emitter::new(target, &spec, &plans).map_err(inexpressible)?;
     let own = emitter.node(plan).map_err(inexpressible)?;
     let shared = emitter.shared().map_err(inexpressible)?;
     let is_of_node = |file: &File| match file.path.split_once('/') {

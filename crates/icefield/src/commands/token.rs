@@ -150,7 +150,9 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
         let (token, proof) = new_token(&client).await?;
         client.recover_admin(&AdminTokenRequest { name: name.clone(), token: proof }).await?;
         output::line(&token.reveal())?;
-        output::print_to_stderr(&format!("{name} is an admin with this token alone; `icefield login URL` keeps it\n"));
+        output::print_to_stderr(&format!(
+            "this is now the only token of the admin {name}; `icefield login URL` saves it\n"
+        ));
         Ok(0)
     })
 }

@@ -171,7 +171,7 @@ mod tests {
     fn a_command_line_shows_what_must_be_given() {
         let program = Cli::command();
         let usage = |name| usage(name, program.find_subcommand(name).unwrap());
-        assert_eq!(usage("show"), "show --target TARGET NODE");
+        assert_eq!(usage("compile"), "compile [OPTIONS] --target TARGET --out DIR [FILE]");
         assert_eq!(usage("check"), "check [OPTIONS] [FILE]");
         assert_eq!(usage("login"), "login [OPTIONS] URL…");
         assert_eq!(usage("node"), "node COMMAND");

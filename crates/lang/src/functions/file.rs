@@ -28,7 +28,7 @@ pub(crate) static FILE: Function = Function {
                 "reload",
                 "signal(\"HUP\")",
                 "None",
-                "The action on a running replica when the content changes: signal(), restart(), or nothing.",
+                "The action on a running replica when addresses in the file change: signal(), restart(), or nothing.",
             ),
         ],
         example: "files = [file(\"app.toml\", content = template(\"port = {{ ports.http }}\\n\"))]",

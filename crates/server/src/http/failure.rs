@@ -79,8 +79,8 @@ impl Failure {
             troubles => troubles.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
         };
         let message = format!(
-            "the servers could not agree in time: {why}; the change may be done or not. Sent again with the same idempotency key \
-             it is done once; without one, look at the status first"
+            "the servers could not agree in time: {why}; the change may be done or not. Look at the status before you repeat \
+             it (a program can repeat it safely with the same idempotency key)"
         );
         Self { body: ErrorBody::new(ErrorCode::Unavailable, message), retry: Some(MAYBE_DONE) }
     }
