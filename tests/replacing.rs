@@ -91,16 +91,6 @@ fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
 
 #[test]
 fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
-    replace_the_first_server_after_a_snapshot(|_| ());
-}
-
-#[test]
-fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
-    replace_the_first_server_after_a_snapshot(|cluster| cluster.take_address("s4", "s1"));
-}
-
-/// Lets s4 replace s1, which was the only server at the time of the newest snapshot. `prepare` runs before s4 starts.
-fn replace_the_first_server_after_a_snapshot(prepare: impl FnOnce(&mut SecureCluster)) {
     /// More notes than the 5,000 log entries after which a snapshot is made.
     const NOTES: usize = 5_200;
     let mut cluster = SecureCluster::start();
@@ -120,11 +110,30 @@ fn replace_the_first_server_after_a_snapshot(prepare: impl FnOnce(&mut SecureClu
     join(&mut cluster, "s1", "s2", None);
     join(&mut cluster, "s1", "s3", None);
     cluster.kill("s1");
-    prepare(&mut cluster);
     join(&mut cluster, "s2", "s4", Some("s1"));
     // Without s3, commits need the vote of the new server.
     cluster.kill("s3");
     cluster.environment.ok(["events", "add", "still here"]);
+}
+
+#[test]
+fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
+    let mut cluster = SecureCluster::start();
+    // The log of a restored cluster begins with a snapshot.
+    let paths = [cluster.environment.path("backup"), cluster.environment.path("backup.key"), cluster.data("s1")];
+    let [backup, key, data] = paths.each_ref().map(|path| path.to_str().unwrap());
+    wait_for("a backup", || cluster.environment.run(["backup", backup, "--key-out", key]).code == Some(0));
+    cluster.kill("s1");
+    fs::remove_dir_all(data).unwrap();
+    let address = cluster.address("s1");
+    cluster.environment.ok(["restore", backup, "--key", key, "--name", "s1", "--listen", &address, "--data", data]);
+    cluster.server("s1", &[]);
+    until_it_votes(&cluster, "s1");
+    join(&mut cluster, "s1", "s2", None);
+    join(&mut cluster, "s1", "s3", None);
+    cluster.kill("s1");
+    cluster.take_address("s4", "s1");
+    join(&mut cluster, "s2", "s4", Some("s1"));
 }
 
 #[test]
