@@ -31,6 +31,7 @@ mod render;
 mod saved_plan;
 mod selection;
 mod source;
+mod startup_code;
 mod status_follower;
 mod time_argument;
 mod token_argument;
