@@ -69,6 +69,9 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, folder: &
     until(&servers, |status| !status.services.is_empty() && all_healthy(status)).await?;
     let sent_bytes = sent() - before;
     let seconds = began.elapsed().as_secs_f64();
+    // Replicas outlive their agents, so they must end first.
+    servers.client.apply(&ApplyRequest::whatever_is_there(without_service(&request.spec))).await?;
+    until(&servers, |status| status.services.is_empty()).await?;
     drop(agents);
     let times = sent_bytes as f64 / package_bytes as f64;
     Ok(Shipping {
