@@ -32,7 +32,7 @@ impl Builder {
             keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(at(key));
             assert!(keygen.status().unwrap().success());
         }
-        let port = std::net::TcpListener::bind((address, 0)).unwrap().local_addr().unwrap().port();
+        let port = icefield_lab::reserve_port_of(address.parse().unwrap()).unwrap().port();
         let store = environment.path("store");
         let settings = format!(
             "store = local?store={}&state={}&log={}\n{NIX}",

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -39,13 +38,13 @@ impl SecureCluster {
 
     /// Returns the address of a server, whether it runs or not.
     pub(crate) fn address(&mut self, server: &str) -> String {
-        let port = *self.ports.entry(server.to_owned()).or_insert_with(free_port);
+        let port = *self.ports.entry(server.to_owned()).or_insert_with(reserved_port);
         format!("127.0.0.1:{port}")
     }
 
     /// Gives a stopped server another address for its next start.
     pub(crate) fn move_away(&mut self, server: &str) {
-        self.ports.insert(server.to_owned(), free_port());
+        self.ports.insert(server.to_owned(), reserved_port());
     }
 
     /// Gives `server` the address of the stopped server `former`.
@@ -264,8 +263,8 @@ pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+fn reserved_port() -> u16 {
+    icefield_lab::reserve_port().unwrap().port()
 }
 
 /// Sends a GET request, with a token if there is one. Returns the status and the body of the answer, or 0 and the

@@ -1,4 +1,3 @@
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
@@ -42,7 +41,7 @@ impl ServerGroup {
     pub(crate) async fn start(common: &Common) -> Result<Self, Failure> {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;
-        let addresses = free_addresses(3)?;
+        let addresses = reserve_addresses(3)?;
         let peers: Vec<String> =
             addresses.iter().enumerate().map(|(at, address)| format!("--peer=s{at}=http://{address}")).collect();
         let client = client_of(&addresses);
@@ -103,10 +102,9 @@ fn server(binary: &Path, at: usize, address: &str, peers: &[String], home: &Path
     Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?)
 }
 
-/// Returns free loopback addresses. All ports are bound before the first is released, so that they differ.
-pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>, Failure> {
-    let listeners: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+/// Reserves loopback addresses for servers.
+pub(crate) fn reserve_addresses(count: usize) -> Result<Vec<String>, Failure> {
+    (0..count).map(|_| Ok(icefield_lab::reserve_port()?.to_string())).collect()
 }
 
 /// Returns the resident memory of a process, in KiB.

@@ -4,6 +4,7 @@
 //! - [`Hosts`] is the machines' network: one bridge, with a cable to each host.
 //! - [`Machine`] is a host that is switched on; a [`Program`] runs on it.
 //! - [`resolver`] looks up the addresses of services, as a client of the cluster does.
+//! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
 //! - [`write_script`] writes programs that tests put in the place of real ones.
 //! - [`sharing`] keeps a test alone that takes all processors or measures times.
 //!
@@ -11,10 +12,12 @@
 
 mod hosts;
 mod machine;
+mod ports;
 pub mod resolver;
 mod script;
 pub mod sharing;
 
 pub use hosts::Hosts;
 pub use machine::{Machine, Program};
+pub use ports::{reserve_port, reserve_port_of};
 pub use script::write_script;

@@ -228,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_there_is_bad() {
-        let free = Target::from(TcpListener::bind(("127.0.0.1", 0)).await.unwrap().local_addr().unwrap());
+        let free = Target::from(icefield_lab::reserve_port().unwrap());
         let message = ask(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
         assert!(message.starts_with(&format!("cannot connect to {free}: ")), "{message}");
     }

@@ -6,7 +6,7 @@ use icefield_client::{Client, Http, HttpOptions};
 use icefield_pki::{UserToken, joining_config};
 
 use crate::dev_cluster::binary;
-use crate::server_group::{free_addresses, resident_kib};
+use crate::server_group::{reserve_addresses, resident_kib};
 use crate::{Common, Failure};
 
 /// A server with TLS and the agents of its cluster. They are stopped when this value is dropped.
@@ -25,7 +25,7 @@ impl Secured {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;
         let data = home.path().join("s0");
-        let address = free_addresses(1)?.remove(0);
+        let address = reserve_addresses(1)?.remove(0);
         let mut command = match open_files {
             None => Command::new(&binary),
             Some(files) => {
@@ -71,7 +71,7 @@ impl Secured {
     /// Starts the agent of a node, and returns the address of the agent's own API.
     pub(super) fn agent(&mut self, node: &str) -> Result<String, Failure> {
         let join = self.run(&["join-token", "create", "--node", node])?;
-        let listen = free_addresses(1)?.remove(0);
+        let listen = reserve_addresses(1)?.remove(0);
         let mut command = Command::new(&self.binary);
         command.args(["agent", "--node", node, "--address", "127.0.0.1", "--listen", &listen, "--no-peers"]);
         command.args(["--server", &self.url(), "--data"]).arg(self.home.path().join(node));

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use crate::Failure;
 use crate::processes::Processes;
-use crate::server_group::free_addresses;
+use crate::server_group::reserve_addresses;
 
 /// Three serf agents on loopback that form a group. They are killed when this value is dropped.
 pub(super) struct SerfGroup {
@@ -14,8 +14,8 @@ impl SerfGroup {
     const SIZE: usize = 3;
 
     pub(super) async fn start() -> Result<Self, Failure> {
-        let own = free_addresses(Self::SIZE)?;
-        let rpc = free_addresses(Self::SIZE)?;
+        let own = reserve_addresses(Self::SIZE)?;
+        let rpc = reserve_addresses(Self::SIZE)?;
         let mut group = Self { members: Processes::default() };
         for (at, (own_address, rpc_address)) in own.iter().zip(&rpc).enumerate() {
             let mut command = Command::new("serf");

@@ -62,9 +62,7 @@ pub(crate) async fn measure(nodes: usize, mib: usize, folder: &Path) -> Result<F
     let origin = Server::bind(([127, 0, 0, 1], 0).into(), cache(origin_folder, None)).await?;
     let (origin_url, sent) = counted(origin.address().to_string()).await?;
     tokio::spawn(origin.run_until(Security::Plain, std::future::pending()));
-    let listeners: Vec<_> = (0..nodes).map(|_| std::net::TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    let addresses: Vec<_> = listeners.iter().map(std::net::TcpListener::local_addr).collect::<Result<_, _>>()?;
-    drop(listeners);
+    let addresses: Vec<_> = (0..nodes).map(|_| icefield_lab::reserve_port()).collect::<Result<_, _>>()?;
     let mut fetchers = Vec::new();
     for (number, address) in addresses.iter().enumerate() {
         let peers = addresses.iter().enumerate().map(|(number, address)| Peer {

@@ -1,6 +1,6 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ impl ServerProcess {
 
     /// Starts another server. `command` gets the address that the server must listen on.
     pub(crate) fn other(command: impl FnOnce(&str) -> Result<Command, Failure>) -> Result<Self, Failure> {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let address = icefield_lab::reserve_port()?.to_string();
         let mut command = command(&address)?;
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = Self { child: command.spawn()?, address };

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::Failure;
 use crate::processes::Processes;
-use crate::server_group::free_addresses;
+use crate::server_group::reserve_addresses;
 
 /// Three members of etcd on loopback. They are killed when this value is dropped.
 pub(super) struct EtcdGroup {
@@ -21,8 +21,8 @@ pub(super) struct EtcdGroup {
 impl EtcdGroup {
     pub(super) async fn start() -> Result<Self, Failure> {
         let home = tempfile::tempdir()?;
-        let clients = free_addresses(3)?;
-        let peers = free_addresses(3)?;
+        let clients = reserve_addresses(3)?;
+        let peers = reserve_addresses(3)?;
         let cluster: Vec<String> = peers.iter().enumerate().map(|(at, peer)| format!("m{at}=http://{peer}")).collect();
         let mut group = Self { members: Processes::default(), clients, _home: home };
         for (at, peer) in peers.iter().enumerate() {

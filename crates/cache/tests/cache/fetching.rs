@@ -235,8 +235,7 @@ async fn nodes_get_it_from_each_other() {
     }
     let (url, sent) = between(&origin.url, None).await;
     // Each node needs the addresses of all others before any of them serves.
-    let listeners: Vec<std::net::SocketAddr> =
-        (0..NODES).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()).collect();
+    let listeners: Vec<std::net::SocketAddr> = (0..NODES).map(|_| icefield_lab::reserve_port().unwrap()).collect();
     let mut nodes = Vec::new();
     for (number, address) in listeners.iter().enumerate() {
         let home = tempdir().unwrap();

@@ -1,13 +1,14 @@
 //! Servers in this process, each with its own runtime, so that one can be killed and the others notice only its silence.
 
 use std::future::Future;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, Capacity, ErrorBody, Heartbeat, Status};
 use icefield_client::{Client, Http, HttpOptions};
 use icefield_cluster::reconcile::Config;
+use icefield_lab::reserve_port;
 use icefield_pki::LocalToken;
 use icefield_raft::Timings;
 use icefield_server::{Begin, Security, Server, ServerConfig, StartError};
@@ -66,19 +67,15 @@ impl Group {
 
     /// Adds a server and starts it, on a new port.
     pub(crate) fn add(&mut self, config: ServerConfig) {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        self.configs.push(ServerConfig { listen: port, ..config });
+        self.configs.push(ServerConfig { listen: reserve_port().unwrap(), ..config });
         self.running.push(None);
         self.restart(self.configs.len() - 1);
     }
 
     /// Gives every server another port, for its next start.
     pub(crate) fn take_new_ports(&mut self) {
-        // All ports are bound before any is released, so that they differ.
-        let bind = |_| TcpListener::bind("127.0.0.1:0").unwrap();
-        let listeners: Vec<TcpListener> = self.configs.iter().map(bind).collect();
-        for (config, listener) in self.configs.iter_mut().zip(&listeners) {
-            config.listen = listener.local_addr().unwrap();
+        for config in &mut self.configs {
+            config.listen = reserve_port().unwrap();
         }
         let peer = |config: &ServerConfig| (config.name.clone(), format!("http://{}", config.listen));
         let peers: Vec<(String, String)> = self.configs.iter().map(peer).collect();
