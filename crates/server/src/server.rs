@@ -215,7 +215,13 @@ impl Server {
             ends,
         };
         let app = Arc::new(app);
-        tasks.spawn(http::serve(listener, keyring, http::router(Arc::clone(&app)), ending.subscribe()));
+        tasks.spawn(http::serve(
+            listener,
+            keyring,
+            app.local.clone(),
+            http::router(Arc::clone(&app)),
+            ending.subscribe(),
+        ));
         tasks.spawn(async move { leading.run().await });
         tasks.spawn(async move { cataloguer.run().await });
         tasks.spawn(async move { packages.run().await });

@@ -30,11 +30,9 @@ impl State {
 
     /// Returns a declared node whose agent cannot read plans of this schema version. Lost nodes do not count.
     pub fn node_before(&self, plan_schema: u32) -> Option<&Name> {
-        let is_old = |node: &Name| {
-            let record = self.nodes.get(node);
-            record.is_some_and(|record| !record.lost && !record.removed && record.plan_schema < plan_schema)
-        };
-        self.nodes.keys().find(|node| is_old(node) && self.declares(node.as_str()))
+        let old =
+            self.nodes.iter().filter(|(_, record)| !record.lost && !record.removed && record.plan_schema < plan_schema);
+        old.map(|(node, _)| node).find(|node| self.declares(node.as_str()))
     }
 
     /// Gives the services and jobs of `spec` the names that they have in this state.

@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use icefield_api::{IdempotencyKey, Operation, RequestKind, Stale};
@@ -20,6 +19,7 @@ use super::body;
 use super::failure::{Failure, is_maybe_done, is_retryable};
 use super::forward::{self, ForwardError};
 use super::guard::{body_budget, guard};
+use super::handler::Route;
 use super::headers::{FORWARDED, KEY};
 use super::limits::body_limit;
 use super::parse_memory::ParsePermit;
@@ -33,11 +33,12 @@ use super::sessions;
 /// While there is no leader, the request waits for one, so that clients need not know about elections. A request that
 /// was lost on the way is sent again. If it changes something, its idempotency key ensures that it is carried out only
 /// once.
-pub(super) async fn dispatch(app: &Arc<App>, operation: &'static Operation, request: Request, next: Next) -> Response {
+pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) -> Response {
+    let operation = route.operation;
     let (mut parts, body) = request.into_parts();
     let requester = Arc::new(Requester::of(app, &parts).await);
     if operation.kind == RequestKind::Session {
-        return Box::pin(sessions::dispatch(app, operation, Request::from_parts(parts, body), next, &requester)).await;
+        return Box::pin(sessions::dispatch(app, route, Request::from_parts(parts, body), &requester)).await;
     }
     let (admitted, parsed, body) = match admit(app, operation, &parts, &requester, body).await {
         Ok(admitted) => admitted,
@@ -47,10 +48,8 @@ pub(super) async fn dispatch(app: &Arc<App>, operation: &'static Operation, requ
     let answer = match with_key(operation, &mut parts) {
         // The futures are boxed because thousands of requests wait here, and each would otherwise reserve memory for
         // both.
-        Ok(()) if is_stale(&parts.method, &parts.uri) => {
-            Ok(Box::pin(own_answer(app, operation, parts, body, next)).await)
-        }
-        Ok(()) => Box::pin(leaders_answer(app, operation, &parts, body, &next)).await,
+        Ok(()) if is_stale(&parts.method, &parts.uri) => Ok(Box::pin(own_answer(app, route, parts, body)).await),
+        Ok(()) => Box::pin(leaders_answer(app, route, &parts, body)).await,
         Err(failure) => Err(failure),
     };
     // The answer is made, so the parsed body no longer needs its memory.
@@ -105,33 +104,28 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), Failure> {
 ///
 /// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also
 /// copying a spec and writing the answer. So all of it runs where it cannot hold up Raft.
-async fn handle(app: &Arc<App>, operation: &'static Operation, request: Request, next: Next) -> Response {
-    match operation.kind {
-        RequestKind::Compute => Box::pin(may_block(guard(app, operation, request, next))).await,
-        _ => guard(app, operation, request, next).await,
+async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
+    match route.operation.kind {
+        RequestKind::Compute => Box::pin(may_block(guard(app, route, request))).await,
+        _ => guard(app, route, request).await,
     }
 }
 
 /// Returns this server's own answer, marked as possibly out of date. That includes the answer that something does not
 /// exist.
-async fn own_answer(app: &Arc<App>, operation: &'static Operation, parts: Parts, body: Bytes, next: Next) -> Response {
+async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
     let stale = app.stale(&*app.group.state().await).header();
-    let mut response = handle(app, operation, Request::from_parts(parts, Body::from(body)), next).await;
+    let mut response = handle(app, route, Request::from_parts(parts, Body::from(body))).await;
     if let Ok(stale) = HeaderValue::from_str(&stale) {
         response.headers_mut().entry(HeaderName::from_static(Stale::HEADER)).or_insert(stale);
     }
     response
 }
 
-async fn leaders_answer(
-    app: &Arc<App>,
-    operation: &'static Operation,
-    parts: &Parts,
-    body: Bytes,
-    next: &Next,
-) -> Result<Response, Failure> {
+async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, Failure> {
     /// The pause before a leader that cannot be reached is tried again.
     const PAUSE: Duration = Duration::from_millis(20);
+    let operation = route.operation;
     let forwarded = parts.headers.contains_key(FORWARDED);
     let until = Instant::now() + app.timings.leader_timeout;
     let mut leader = app.group.leader();
@@ -142,7 +136,7 @@ async fn leaders_answer(
         match now {
             Leader::Me(_) => {
                 let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-                let response = handle(app, operation, request, next.clone()).await;
+                let response = handle(app, route, request).await;
                 if !is_retryable(response.headers()) || forwarded || Instant::now() >= until {
                     return Ok(response);
                 }

@@ -1,11 +1,10 @@
 use std::sync::Arc;
 use std::sync::PoisonError;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use icefield_api::{BodySize, ErrorBody, Operation, RequestKind, TrustRevisions};
 use icefield_cluster::State as Agreed;
@@ -17,6 +16,7 @@ use super::admission::BodyBudget;
 use super::app::App;
 use super::dispatch::dispatch;
 use super::failure::{Failure, Forbidden};
+use super::handler::Route;
 use super::headers::{FORWARDED, PEER};
 use super::long_request::LongRequest;
 use super::pins;
@@ -28,19 +28,15 @@ use super::token_end;
 /// anybody may make it. Every answer says which trust bundle the cluster has.
 ///
 /// From here, a request goes to [`dispatch`], which finds the leader, and there to [`guard`], which checks the
-/// permission. They are one layer, because each layer costs every request a copy of everything below it.
-pub(crate) async fn front(
-    State((app, operation)): State<(Arc<App>, &'static Operation)>,
-    request: Request,
-    next: Next,
-) -> Response {
+/// permission.
+pub(super) async fn front(app: Arc<App>, route: &Route, request: Request) -> Response {
     let shows_nothing =
         peer(request.extensions()).presented == Credentials::Nothing && token(request.headers()).is_none();
     let authorization = request.headers().get(AUTHORIZATION).cloned();
     let nobody = Caller::Nobody("there is neither a token nor a certificate");
-    let admitted = if shows_nothing { allows(&nobody, operation.access, None) } else { Ok(()) };
+    let admitted = if shows_nothing { allows(&nobody, route.operation.access, None) } else { Ok(()) };
     let mut response = match admitted {
-        Ok(()) => dispatch(&app, operation, request, next).await,
+        Ok(()) => dispatch(&app, route, request).await,
         Err(denied) => Failure::from(denied).into_response(),
     };
     if let Some(mark) = app.group.state().await.trust.mark {
@@ -58,7 +54,8 @@ pub(crate) async fn front(
 }
 
 /// Passes a request to its handler only if its sender has the permission.
-pub(super) async fn guard(app: &Arc<App>, operation: &'static Operation, request: Request, next: Next) -> Response {
+pub(super) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Response {
+    let operation = route.operation;
     let (mut parts, body) = request.into_parts();
     match admit(app, operation, &parts).await {
         Ok(sender) => {
@@ -68,7 +65,7 @@ pub(super) async fn guard(app: &Arc<App>, operation: &'static Operation, request
             let is_audited = operation.is_write || operation.kind == RequestKind::Session;
             let author = is_audited.then(|| sender.author.clone());
             parts.extensions.insert(sender);
-            let answer = next.run(Request::from_parts(parts, body));
+            let answer = route.run(app, Request::from_parts(parts, body));
             let answer = match long_request {
                 Some(long_request) => Box::pin(long_request.answer(answer)).await,
                 None => answer.await,

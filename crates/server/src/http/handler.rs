@@ -2,12 +2,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{DefaultBodyLimit, Path, Request, State};
 use axum::handler::Handler;
-use axum::http::{Method, Uri};
+use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::{MethodRouter, delete, get, post};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use icefield_api::{FilePart, Operation, SessionRequest, Text, TypedOperation};
 
 use super::app::App;
@@ -18,7 +18,21 @@ use super::sender::Sender;
 use super::write::{JsonWrite, Write};
 
 /// An operation of the API, and the handler that serves it.
-pub(super) type Route = (&'static Operation, MethodRouter<Arc<App>>);
+pub(super) struct Route {
+    pub(super) operation: &'static Operation,
+    handler: Box<AnyHandler>,
+}
+
+/// A handler with arguments of any types.
+type AnyHandler = dyn Fn(Request, Arc<App>) -> BoxFuture<'static, Response> + Send + Sync;
+
+impl Route {
+    /// Runs the handler. The caller must have checked the permission and the size of the body.
+    pub(super) fn run(&self, app: &Arc<App>, mut request: Request) -> BoxFuture<'static, Response> {
+        DefaultBodyLimit::disable().apply(&mut request);
+        (self.handler)(request, Arc::clone(app))
+    }
+}
 
 /// Connects an operation with its handler. This compiles only if the handler reads and returns the types that the
 /// operation declares.
@@ -28,12 +42,10 @@ where
     H: Handler<Extracted, Arc<App>> + HandlerOf<O, Arguments>,
     Extracted: 'static,
 {
-    let handled = match O::OPERATION.method {
-        Method::GET => get(handler),
-        Method::DELETE => delete(handler),
-        _ => post(handler),
-    };
-    (O::OPERATION, handled)
+    Route {
+        operation: O::OPERATION,
+        handler: Box::new(move |request, app| Box::pin(handler.clone().call(request, app))),
+    }
 }
 
 /// A handler of the operation `O`. All functions with fitting types implement it.

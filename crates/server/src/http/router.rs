@@ -1,15 +1,11 @@
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, LazyLock};
 
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{Method, Uri};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use futures_util::FutureExt;
 use icefield_api::operations::*;
-use icefield_api::{ErrorCode, admit_local, openapi};
+use icefield_api::{ErrorCode, openapi};
 use icefield_raft::Rpc;
 
 use super::app::App;
@@ -23,6 +19,8 @@ use super::{
 
 /// The OpenAPI document. It is created only once, because it never changes.
 static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(openapi);
+
+static ROUTES: LazyLock<[Route; OPERATIONS.len()]> = LazyLock::new(routes);
 
 /// Returns all operations with their handlers.
 fn routes() -> [Route; OPERATIONS.len()] {
@@ -102,9 +100,15 @@ fn routes() -> [Route; OPERATIONS.len()] {
 /// Creates the router for everything that a server serves.
 pub(crate) fn router(app: Arc<App>) -> Router {
     let mut router = Router::new();
-    for (operation, handler) in routes() {
-        let front = from_fn_with_state((Arc::clone(&app), operation), front);
-        router = router.route(operation.path, handler.route_layer(front));
+    for route in &*ROUTES {
+        // The checks are calls and not layers of the router, because each layer costs every request a copy of all below it.
+        let checked = move |State(app), request: Request| front(app, route, request);
+        let checked = match route.operation.method {
+            Method::GET => get(checked),
+            Method::DELETE => delete(checked),
+            _ => post(checked),
+        };
+        router = router.route(route.operation.path, checked);
     }
     // This server answers these two itself. They need no leader, and are open to everyone.
     router =
@@ -113,21 +117,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         let answer = move |state, extensions, headers, body| peers::answer(rpc, state, extensions, headers, body);
         router = router.route(rpc.path(), post(answer));
     }
-    router
-        .fallback(unknown)
-        .method_not_allowed_fallback(wrong_method)
-        .layer(from_fn_with_state(Arc::clone(&app), enter))
-        // Bodies are limited where they are read.
-        .layer(DefaultBodyLimit::disable())
-        .with_state(app)
-}
-
-/// Lets requests in. Without TLS, they must have the cluster's token.
-async fn enter(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    match app.local.as_ref().map_or(Ok(()), |token| admit_local(token, request.headers())) {
-        Ok(()) => survive(request, next).await,
-        Err(refusal) => Failure::from(refusal).into_response(),
-    }
+    router.fallback(unknown).method_not_allowed_fallback(wrong_method).with_state(app)
 }
 
 async fn unknown(uri: Uri) -> Failure {
@@ -139,50 +129,14 @@ async fn wrong_method(method: Method, uri: Uri) -> Failure {
     Failure::new(ErrorCode::MethodNotAllowed, message)
 }
 
-/// Answers with an error if a handler panics.
-async fn survive(request: Request, next: Next) -> Response {
-    let path = request.uri().path().to_owned();
-    AssertUnwindSafe(next.run(request)).catch_unwind().await.unwrap_or_else(|_| {
-        tracing::error!(path, "a request could not be handled; this is a mistake in icefield");
-        Failure::new(ErrorCode::Internal, "this server made a mistake; its log says more").into_response()
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use axum::middleware::from_fn;
-    use icefield_api::ErrorBody;
-    use tokio::net::TcpListener;
-    use tokio::sync::watch;
-
     use super::*;
-    use crate::http::serve;
 
     #[test]
     fn every_operation_has_its_handler() {
-        let served: Vec<&str> = routes().iter().map(|(operation, _)| operation.id).collect();
+        let served: Vec<&str> = routes().iter().map(|route| route.operation.id).collect();
         let declared: Vec<&str> = OPERATIONS.iter().map(|operation| operation.id).collect();
         assert_eq!(served, declared);
-    }
-
-    #[tokio::test]
-    async fn a_handler_that_panics_harms_nobody_else() {
-        async fn panics() -> &'static str {
-            panic!("on purpose")
-        }
-        let router = Router::new().route("/panics", get(panics)).route("/works", get(|| async { "ok" }));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let (ending, ends) = watch::channel(false);
-        let serving = tokio::spawn(serve(listener, None, router.layer(from_fn(survive)), ends));
-        let http = icefield_client::Http::new(Default::default(), None).client();
-        for _ in 0..3 {
-            let answer = http.get(format!("{url}/panics")).send().await.unwrap();
-            assert_eq!(answer.status(), 500);
-            assert_eq!(answer.json::<ErrorBody>().await.unwrap().code, ErrorCode::Internal);
-            assert_eq!(http.get(format!("{url}/works")).send().await.unwrap().text().await.unwrap(), "ok");
-        }
-        ending.send_replace(true);
-        serving.await.unwrap();
     }
 }

@@ -1,20 +1,26 @@
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::response::IntoResponse;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
+use icefield_api::{ErrorCode, admit_local};
 use icefield_client::Keyring;
 use icefield_cluster::access::{Credentials, Peer};
 use icefield_listen::{Answers, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
-use icefield_pki::Identity;
+use icefield_pki::{Identity, LocalToken};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::failure::Failure;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
 
 /// The limits of connections.
@@ -35,15 +41,16 @@ const LIMITS: Limits = Limits {
 };
 
 /// Serves connections until `ends` is true and the requests in progress have been answered. The connections use TLS
-/// with the identity in `keyring`, or are plain if there is none.
+/// with the identity in `keyring`, or are plain if there is none. With `token`, only requests that have it are let in.
 pub(crate) async fn serve(
     listener: TcpListener,
     keyring: Option<Keyring>,
+    token: Option<LocalToken>,
     router: Router,
     mut ends: watch::Receiver<bool>,
 ) {
     let security = keyring.clone().map_or(Security::Plain, Security::Keyring);
-    let host = Arc::new(RouterService { keyring, router });
+    let host = Arc::new(RouterService { keyring, token, router });
     icefield_listen::serve(listener, security, LIMITS, host, async {
         // If the sender was dropped, the server is stopping too.
         drop(ends.wait_for(|ends| *ends).await);
@@ -55,6 +62,8 @@ pub(crate) async fn serve(
 struct RouterService {
     /// Knows which certificates were revoked; `None` without TLS.
     keyring: Option<Keyring>,
+    /// The token of a cluster without TLS.
+    token: Option<LocalToken>,
     router: Router,
 }
 
@@ -63,6 +72,7 @@ struct RouterService {
 struct Requests {
     peer: Arc<Peer>,
     slot: Arc<ConnectionSlot>,
+    token: Option<LocalToken>,
     router: TowerToHyperService<Router>,
 }
 
@@ -85,7 +95,7 @@ impl Host for RouterService {
             return None;
         }
         let peer = Arc::new(Peer { from: address.to_string(), presented });
-        Some(Requests { peer, slot, router: TowerToHyperService::new(self.router.clone()) })
+        Some(Requests { peer, slot, token: self.token.clone(), router: TowerToHyperService::new(self.router.clone()) })
     }
 }
 
@@ -101,22 +111,36 @@ fn keep(slot: &ConnectionSlot, identity: &Identity) -> Result<(), icefield_liste
 impl Service<Request<Incoming>> for Requests {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = <TowerToHyperService<Router> as Service<Request<Incoming>>>::Future;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        if let Some(token) = &self.token
+            && let Err(refusal) = admit_local(token, request.headers())
+        {
+            return Box::pin(std::future::ready(Ok(Failure::from(refusal).into_response())));
+        }
         let extensions = request.extensions_mut();
         extensions.insert(Arc::clone(&self.peer));
         if !self.slot.is_authenticated() {
             extensions.insert(Arc::clone(&self.slot));
         }
-        self.router.call(request)
+        let uri = request.uri().clone();
+        let answer = AssertUnwindSafe(self.router.call(request)).catch_unwind();
+        Box::pin(answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path())))))
     }
+}
+
+/// Returns the answer to a request whose handler has panicked.
+fn panicked(path: &str) -> Response<Body> {
+    tracing::error!(path, "a request could not be handled; this is a mistake in icefield");
+    Failure::new(ErrorCode::Internal, "this server made a mistake; its log says more").into_response()
 }
 
 #[cfg(test)]
 mod tests {
     use axum::http::Extensions;
     use axum::routing::get;
+    use icefield_api::ErrorBody;
     use icefield_client::{HttpOptions, KeyringContent};
     use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Name;
@@ -143,7 +167,7 @@ mod tests {
         let url = format!("https://{}", listener.local_addr().unwrap());
         let (_ending, ends) = watch::channel(false);
         let router = Router::new().route("/", get(is_stranger));
-        let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), router, ends));
+        let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), None, router, ends));
         for (credential, expected) in [(Some(other), "false"), (Some(removed), "true"), (None, "true")] {
             let keyring = Keyring::new(KeyringContent::new(Bundle::from(&authority), credential));
             let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
@@ -151,5 +175,26 @@ mod tests {
             assert_eq!(answer.text().await.unwrap(), expected);
         }
         serving.abort();
+    }
+
+    #[tokio::test]
+    async fn a_handler_that_panics_harms_nobody_else() {
+        async fn panics() -> &'static str {
+            panic!("on purpose")
+        }
+        let router = Router::new().route("/panics", get(panics)).route("/works", get(|| async { "ok" }));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (ending, ends) = watch::channel(false);
+        let serving = tokio::spawn(serve(listener, None, None, router, ends));
+        let http = icefield_client::Http::new(Default::default(), None).client();
+        for _ in 0..3 {
+            let answer = http.get(format!("{url}/panics")).send().await.unwrap();
+            assert_eq!(answer.status(), 500);
+            assert_eq!(answer.json::<ErrorBody>().await.unwrap().code, ErrorCode::Internal);
+            assert_eq!(http.get(format!("{url}/works")).send().await.unwrap().text().await.unwrap(), "ok");
+        }
+        ending.send_replace(true);
+        serving.await.unwrap();
     }
 }

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt};
-use icefield_api::{Operation, SessionRequest};
+use icefield_api::SessionRequest;
 use icefield_cluster::state::Refusal;
 use icefield_placement::ReplicaId;
 use icefield_raft::Leader;
@@ -26,6 +25,7 @@ use super::app::App;
 use super::failure::Failure;
 use super::forward::{self, ForwardError};
 use super::guard::guard;
+use super::handler::Route;
 use super::headers::FORWARDED;
 use super::limits::BODY_PAUSE;
 use super::names::named;
@@ -33,13 +33,8 @@ use super::requester::Requester;
 use super::sender::Sender;
 
 /// Has the leader answer a request whose body is a stream. Such a request cannot be repeated, so it is sent only once.
-pub(super) async fn dispatch(
-    app: &Arc<App>,
-    operation: &'static Operation,
-    request: Request,
-    next: Next,
-    requester: &Arc<Requester>,
-) -> Response {
+pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
+    let operation = route.operation;
     let admitted = requester.claim_place(request.extensions()).and_then(|()| {
         app.admission.check(operation.kind, requester)?;
         app.admission.admit(operation.kind, app.admission.body(BodyBudget::Known, requester))
@@ -48,16 +43,11 @@ pub(super) async fn dispatch(
         Ok(admitted) => admitted,
         Err(failure) => return failure.into_response(),
     };
-    let answer = leaders_answer(app, operation, request, next).await.unwrap_or_else(IntoResponse::into_response);
+    let answer = leaders_answer(app, route, request).await.unwrap_or_else(IntoResponse::into_response);
     app.admission.charge_until_sent(admitted, operation.kind, answer)
 }
 
-async fn leaders_answer(
-    app: &Arc<App>,
-    operation: &'static Operation,
-    request: Request,
-    next: Next,
-) -> Result<Response, Failure> {
+async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
     let mut leader = app.group.leader();
     let known = leader.wait_for(|leader| *leader != Leader::Nobody);
     let leader = match tokio::time::timeout(app.timings.leader_timeout, known).await {
@@ -65,13 +55,13 @@ async fn leaders_answer(
         Ok(Err(_)) | Err(_) => Leader::Nobody,
     };
     match leader {
-        Leader::Me(_) => Ok(guard(app, operation, request, next).await),
+        Leader::Me(_) => Ok(guard(app, route, request).await),
         _ if request.headers().contains_key(FORWARDED) => Err(Failure::not_leader()),
         Leader::Nobody => Err(Failure::leaderless(&app.peer_reports.silent())),
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();
             let body = reqwest::Body::wrap_stream(body.into_data_stream());
-            let answer = forward::forward(app, &member, operation, &parts, body).await;
+            let answer = forward::forward(app, &member, route.operation, &parts, body).await;
             answer.map_err(|(ForwardError::NotSent | ForwardError::Lost)| Failure::not_leader())
         }
     }
