@@ -150,6 +150,16 @@ mod tests {
         Cli::command().debug_assert();
     }
 
+    #[test]
+    fn an_agent_gets_the_same_arguments_without_the_other_commands() {
+        let line =
+            ["icefield", "agent", "--node=n1", "--data=/d", "--address=h", "--server=http://a,http://b", "--no-peers"];
+        let Command::Agent(complete) = Cli::parse_from(line).command else { panic!("not an agent") };
+        let alone = |line: &[&str]| commands::agent::AgentArgs::parse_alone(line.iter().map(Into::into));
+        assert_eq!(format!("{:?}", alone(&line[2..]).unwrap()), format!("{complete:?}"));
+        assert!(alone(&line[3..]).is_none() && alone(&["--help"]).is_none());
+    }
+
     /// A heading applies to all options that are declared after it, so those of builds with Nix come last.
     #[test]
     fn only_options_for_builds_are_listed_with_them() {

@@ -44,6 +44,7 @@ use icefield_worker::{TemplateWorker, template_worker_main};
 
 use crate::cli::Cli;
 use crate::command_error::CommandError;
+use crate::commands::agent::AgentArgs;
 
 /// The allocator. A leader of thousands of agents allocates and frees memory all the time; the system's allocator does twice
 /// the work for that, and returns less memory.
@@ -58,6 +59,11 @@ fn main() -> ExitCode {
         Some(first) if first == *"shim" => return exit_code(icefield_agent::shim_main(arguments)),
         Some(first) if first == *TEMPLATE_WORKER => {
             return exit_code(template_worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock()));
+        }
+        Some(first) if first == *"agent" => {
+            if let Some(arguments) = AgentArgs::parse_alone(arguments) {
+                return finish(commands::agent::run(arguments));
+            }
         }
         _ => {}
     }

@@ -1,10 +1,11 @@
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::num::NonZero;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, FromArgMatches as _};
 use icefield_agent::{
     Agent, AgentConfig, AgentError, DnsConfig, EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers,
     Shutdown, Sources, SystemConfig, SystemdConfig, Timings,
@@ -22,7 +23,7 @@ use crate::args::ClusterArgs;
 use crate::building::NixArguments;
 use crate::command_error::CommandError;
 use crate::connect;
-use crate::environment::variable;
+use crate::environment::{variable, without_empty_variables};
 use crate::open_files::keep_open_files;
 use crate::token_argument::join_token;
 
@@ -135,6 +136,15 @@ pub(crate) struct AgentArgs {
     /// End when the process that started this one ends
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
+}
+
+impl AgentArgs {
+    /// Parses the arguments after `icefield agent` without defining all other commands, which would cost an agent 0.5 MiB for
+    /// as long as it runs. Returns `None` if they are wrong or ask for help: the complete parser answers then.
+    pub(crate) fn parse_alone(arguments: impl Iterator<Item = OsString>) -> Option<Self> {
+        let command = without_empty_variables(Self::augment_args(clap::Command::new("agent").no_binary_name(true)));
+        Self::from_arg_matches_mut(&mut command.try_get_matches_from(arguments).ok()?).ok()
+    }
 }
 
 /// The systemd that runs services.
