@@ -7,6 +7,7 @@ use super::AgentLoop;
 use crate::cgroup::{groups_of, killed_singly, last_killed, memory_kills};
 use crate::core::Moment;
 use crate::replica::Run;
+use crate::time::align_down;
 
 /// The interval between checks. Only machines where the kernel kills single processes need them: those with version 1 of control
 /// groups, and those where systemd runs replicas.
@@ -33,10 +34,12 @@ impl AgentLoop {
             self.memory_checks.next = None;
             return;
         }
-        if *self.memory_checks.next.get_or_insert(now + INTERVAL) > now {
+        // Heartbeats and health checks are aligned, too, so the agent wakes up only once for all of them.
+        let next = align_down(now + INTERVAL, INTERVAL);
+        if *self.memory_checks.next.get_or_insert(next) > now {
             return;
         }
-        self.memory_checks.next = Some(now + INTERVAL);
+        self.memory_checks.next = Some(next);
         let mut changed = Vec::new();
         for (id, run) in self.runs.iter_mut() {
             let count = memory_kills(&run.memory_kills.groups);

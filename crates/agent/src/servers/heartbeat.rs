@@ -97,10 +97,15 @@ impl Heartbeats {
             if report.has_changed().unwrap_or(false) || disk.has_changed() {
                 (number, known) = (number + 1, false);
             }
+            let overdue = async {
+                // The answer nearly always comes in time. The alarm is then set for the next heartbeat already.
+                alarm.at(self.next_after(sent, every).min(sent + patience)).await;
+                alarm.at(sent + patience).await;
+            };
             let answer = tokio::select! {
                 biased;
                 answer = self.send(&mut report, &mut disk, number, known) => Some(answer),
-                () = alarm.at(sent + patience) => None,
+                () = overdue => None,
             };
             match answer {
                 Some(Ok(reply)) => {
@@ -149,9 +154,14 @@ impl Heartbeats {
                     report.mark_changed();
                     alarm.at(sent + Self::APART).await;
                 }
-                () = alarm.at(self.beginning + align_down(sent + every - self.beginning, every)) => {}
+                () = alarm.at(self.next_after(sent, every)) => {}
             }
         }
+    }
+
+    /// Returns the time of the heartbeat that follows one that was `sent` then.
+    fn next_after(&self, sent: Instant, every: Duration) -> Instant {
+        self.beginning + align_down(sent + every - self.beginning, every)
     }
 
     /// Sends the full report. If a server already knows the report with this number, it only confirms that this is still true.

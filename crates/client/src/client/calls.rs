@@ -260,8 +260,9 @@ impl Client {
         self.call(SendHeartbeat, [node], heartbeat).await
     }
 
-    /// Confirms that an agent's last report is still true.
+    /// Confirms that an agent's last report is still true. This has no timeout, because the agent's lease decides how long it
+    /// can wait.
     pub async fn alive(&self, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
-        self.call(ConfirmHeartbeat, [node], alive).await
+        self.answer(self.prepare(ConfirmHeartbeat, [node], alive)?.timeout(None)).await
     }
 }
