@@ -143,7 +143,6 @@ impl State {
 /// Returns the ports of `assignment` that `demand` may keep, in the order of their names; 0 for the others.
 fn ports_kept(demand: &Demand, fixed: &[PortClaim], ports: &PortSet, assignment: &Assignment) -> Box<[u16]> {
     let mut kept: Vec<u16> = Vec::with_capacity(demand.ports.len());
-    let mut claims: Vec<PortClaim> = Vec::with_capacity(demand.ports.len());
     for (name, port) in &demand.ports {
         let current = assignment.ports.get(name).copied().unwrap_or(0);
         let claim = port.claim(current);
@@ -151,8 +150,8 @@ fn ports_kept(demand: &Demand, fixed: &[PortClaim], ports: &PortSet, assignment:
             Some(number) => number == current,
             None => ports.is_dynamic(current) && !fixed.iter().any(|fixed| fixed.clashes(claim)),
         };
-        let keeps = keeps && !claims.iter().any(|other| other.clashes(claim));
-        claims.extend(keeps.then_some(claim));
+        let mut earlier = demand.ports.values().zip(&kept).filter(|(_, number)| **number != 0);
+        let keeps = keeps && !earlier.any(|(port, number)| port.claim(*number).clashes(claim));
         kept.push(if keeps { current } else { 0 });
     }
     kept.into()

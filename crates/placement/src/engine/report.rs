@@ -19,9 +19,12 @@ pub(crate) fn report(
     for id in unwanted {
         report.unwanted(id, current);
     }
-    let mut touched = state.touched();
+    let mut touched: Vec<ReplicaKey> = state.touched().collect();
     touched.extend(&state.agenda.outdated);
     touched.extend(&state.agenda.unplaced);
+    // This sort merges the long runs that are in order already.
+    touched.sort();
+    touched.dedup();
     for key in touched {
         let service = state.world.service(key.service);
         if service.replica(key.index).is_some() {

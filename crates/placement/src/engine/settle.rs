@@ -162,7 +162,7 @@ fn assign_missing_ports(state: &mut State, current: &Placement, departures: &mut
 /// Gives replicas that are back on their node the ports that they have there now. They made room for others, or were
 /// tried elsewhere, and would restart for nothing if their ports changed.
 pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
-    let touched = state.touched();
+    let touched: BTreeSet<ReplicaKey> = state.touched().collect();
     let mut returned: BTreeMap<NodeId, Vec<(ReplicaKey, Spot)>> = BTreeMap::new();
     for key in &touched {
         if let (Some(spot), Some(ports)) = (state.spot(*key), state.current_ports(*key, current))

@@ -180,12 +180,12 @@ impl State {
         self.steps = Some(Vec::new());
     }
 
-    /// Returns the replicas that were placed, removed or charged since [`Self::begin`].
-    pub(crate) fn touched(&self) -> BTreeSet<ReplicaKey> {
+    /// Returns the replicas that were placed, removed or charged since [`Self::begin`], once for each such step.
+    pub(crate) fn touched(&self) -> impl Iterator<Item = ReplicaKey> {
         let key = |step: &Step| match step {
             Step::Put(key) | Step::Taken(key, _) | Step::Charged(key, ..) => *key,
         };
-        self.steps.iter().flatten().map(key).collect()
+        self.steps.iter().flatten().map(key)
     }
 
     /// Returns the number of steps since [`Self::begin`], to go back to with [`Self::undo_to`].
