@@ -118,7 +118,8 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     add_server(&mut cluster, "s2");
     let url = cluster.url("s1");
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
-    cluster.agent("n1", &["s1", "s2"], &["--join", &token]);
+    let agent = icefield_lab::reserve_port_of([127, 77, 0, 1].into()).unwrap().to_string();
+    cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &agent]);
     wait_for_node(&cluster, "n1", &url);
     for server in ["s1", "s2"] {
         for file in ["log-00000001", "snapshot", "audit.jsonl"] {
@@ -133,9 +134,19 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     let forge = |identity| {
         let key = KeyPair::generate().unwrap();
         let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(3_600), now).unwrap();
-        http(bundle.clone(), Some(Credential::new(chain, key).unwrap()))
+        Some(Credential::new(chain, key).unwrap())
     };
-    let (server, node) = (forge(Identity::Server(name("s2"))), forge(Identity::Node(name("n1"))));
+    let ask_agent = |credential| {
+        let keyring = Keyring::new(KeyringContent::new(bundle.clone(), credential));
+        let http = keyring.http(HttpOptions::default(), ExpectedPeer::Node(name("n1")));
+        fetch(&http, &format!("https://{agent}/v1/usage"), None).0
+    };
+    assert_eq!(ask_agent(held(&cluster.data("s2")).credential), 200);
+    for server in ["s2", "s9"] {
+        assert_eq!(ask_agent(forge(Identity::Server(name(server)))), 403, "{server}");
+    }
+    let server = http(bundle.clone(), forge(Identity::Server(name("s2"))));
+    let node = http(bundle.clone(), forge(Identity::Node(name("n1"))));
     let (status, body) = fetch(&node, &format!("{url}/v1/nodes/n1/secrets"), None);
     assert!(status == 401 && body.contains("another key than the machine's"), "{status} {body}");
     let peer = run(async {
@@ -225,6 +236,11 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     fs::write(&login, before).unwrap();
     let answer = ask(&cluster);
     assert!(answer.stderr.contains("the certificate of server/s3 was revoked"), "{answer:#?}");
+    // So is one that has only a token. The false server would not know the newest token, and would refuse it.
+    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let all = [third.clone(), cluster.url("s1"), cluster.url("s2")].join(",");
+    let answer = cluster.run_as(&viewer, &["--server", &all, "status", "--stale"]);
+    assert_eq!(answer.code, Some(0), "{answer:#?}");
 
     // A machine that has joined without any heartbeat is listed, and can be removed.
     let url = cluster.url("s1");

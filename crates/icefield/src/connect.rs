@@ -92,7 +92,10 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
 /// Returns a client that trusts only the authority that the token names.
 pub(crate) fn pinned(urls: Vec<String>, token: &UserToken) -> Client {
     let http = Http::new(USER_HTTP, Some(joining_config(token.authority())));
-    Client::over(http, urls).with_token(&token.reveal()).on_token_expiry(warn_token_end)
+    Client::over(http, urls)
+        .with_token(&token.reveal())
+        .avoiding_removed_servers(token.authority())
+        .on_token_expiry(warn_token_end)
 }
 
 /// Parses a user's token.

@@ -144,7 +144,13 @@ impl AgentLoop {
         let usage = usage::router(home.clone(), self.config.node.clone());
         let sends = volumes::send::router(home.clone(), self.holds.clone());
         let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);
-        link.tasks.spawn(serve(listener, security, self.config.node.clone(), (router, sends)));
+        link.tasks.spawn(serve(
+            listener,
+            security,
+            self.config.servers.clone(),
+            self.config.node.clone(),
+            (router, sends),
+        ));
         link
     }
 

@@ -1,5 +1,6 @@
 //! The agent's own API, which only servers use: logs, past generations, and the removal of volumes.
 
+mod known_servers;
 mod log_lines;
 mod log_route;
 mod logs;

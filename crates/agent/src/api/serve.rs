@@ -20,6 +20,7 @@ use icefield_pki::{Chain, Identity, LocalToken};
 use icefield_spec::Name;
 use tokio::net::TcpListener;
 
+use super::known_servers::KnownServers;
 use super::routes::error_response;
 use crate::Security;
 use crate::volumes::send::RequestingNode;
@@ -38,16 +39,18 @@ const LIMITS: Limits = Limits {
 };
 
 /// Serves the API of the agent of `node` until it is cancelled: the first router to servers of the cluster, and the second one to its
-/// other nodes.
+/// other nodes. `servers` are the URLs of servers that the user gave.
 pub(crate) async fn serve(
     listener: TcpListener,
     security: Security,
+    servers: Vec<String>,
     node: Name,
     (router, for_nodes): (Router, Router),
 ) {
     let (security, keyring, router) = match security {
         Security::Tls(keyring) => {
-            let router = router.layer(from_fn_with_state(keyring.clone(), admit_server));
+            let servers = Arc::new(KnownServers::new(keyring.clone(), servers));
+            let router = router.layer(from_fn_with_state(servers, admit_server));
             let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), admit_node));
             let router = router.merge(for_nodes);
             (icefield_listen::Security::Keyring(keyring.clone()), Some(keyring), router)
@@ -63,15 +66,13 @@ pub(crate) async fn serve(
 }
 
 /// Admits a server only if it still belongs to the cluster. It may have been removed after it had connected.
-async fn admit_server(State(keyring): State<Keyring>, request: AxumRequest, next: Next) -> AxumResponse {
-    let connection = request.extensions().get::<Arc<Connection>>().cloned();
-    let admits = move || {
-        let certificate = connection.as_ref().and_then(|connection| connection.certificate.as_ref());
-        certificate.is_some_and(|certificate| server(&keyring, certificate).is_some())
+async fn admit_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
+    let connection = request.extensions().get::<Arc<Connection>>();
+    let certificate = match connection.and_then(|connection| connection.certificate.clone()) {
+        Some(certificate) if servers.includes(&certificate).await => certificate,
+        _ => return error_response(ErrorCode::Forbidden, "an agent answers the servers of its cluster alone"),
     };
-    if !admits() {
-        return error_response(ErrorCode::Forbidden, "an agent answers the servers of its cluster alone");
-    }
+    let admits = move || servers.is_valid(&certificate);
     let answer = next.run(request).await;
     // A log may be followed for days, so this is checked again for every piece of it.
     match hyper::body::Body::size_hint(answer.body()).exact() {
@@ -105,11 +106,6 @@ async fn admit(State(token): State<LocalToken>, request: AxumRequest, next: Next
         tracing::debug!("there are too many connections to keep another one");
     }
     next.run(request).await
-}
-
-/// Returns the server that this certificate belongs to; `None` if that is not a server, or was removed.
-fn server(keyring: &Keyring, certificate: &Chain) -> Option<Identity> {
-    keyring.member(certificate).filter(|member| matches!(member, Identity::Server(_)))
 }
 
 struct ApiHost {
@@ -200,8 +196,13 @@ mod tests {
         let router = Router::new().route("/", get(async || "ok")).route("/log", get(log));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
-        let serving =
-            tokio::spawn(serve(listener, Security::Tls(keyring.clone()), name("n1"), (router, Router::new())));
+        let serving = tokio::spawn(serve(
+            listener,
+            Security::Tls(keyring.clone()),
+            Vec::new(),
+            name("n1"),
+            (router, Router::new()),
+        ));
         let client = Keyring::new(content(s3)).http(HttpOptions::default(), ExpectedPeer::Node(name("n1"))).client();
         let ask = async || {
             let answer = client.get(&url).send().await.unwrap();

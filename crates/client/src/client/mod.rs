@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use icefield_pki::LocalToken;
+use icefield_pki::{Fingerprint, LocalToken};
 use icefield_spec::Timestamp;
 use tokio::sync::OnceCell;
 
@@ -40,6 +40,8 @@ pub struct Client {
     token: Option<Arc<str>>,
     /// The keyring that is kept up to date with the trust settings from answers.
     follows: Option<Keyring>,
+    /// The authority that the token names, if removed servers must be recognised without a keyring.
+    authority: Option<Fingerprint>,
     /// The URLs of servers that the user has named; see [`Keyring::survey`].
     named: Arc<[String]>,
     /// Set once the known servers were asked for the trust settings.
@@ -84,6 +86,7 @@ impl Client {
             http,
             token: None,
             follows: None,
+            authority: None,
             named: Arc::default(),
             surveyed: Arc::default(),
             servers: Arc::new(servers.into()),
@@ -106,6 +109,12 @@ impl Client {
     /// user has ever named.
     pub fn with_keyring(self, keyring: Keyring, named: Vec<String>) -> Self {
         Self { follows: Some(keyring), named: named.into(), ..self }
+    }
+
+    /// Asks the servers before the first request which of them were removed, so that none of those gets the token. This is for
+    /// a client without a keyring, whose token names the `authority`.
+    pub fn avoiding_removed_servers(self, authority: Fingerprint) -> Self {
+        Self { authority: Some(authority), ..self }
     }
 
     /// Sends requests to any known server, once all of them were asked for the list of servers.

@@ -16,6 +16,7 @@ use super::request::{Call, Request};
 use super::retry::Retry;
 use super::{Client, ClientError};
 use crate::body::{REFUSAL, read_body};
+use crate::keyring::without_removed;
 
 impl Client {
     /// Carries out an operation. `path` has the values of the parameters in the operation's path.
@@ -155,8 +156,13 @@ impl Client {
         })
     }
 
-    /// Asks the known servers for the trust settings, once, if this client keeps a keyring up to date.
+    /// Asks the known servers for the trust settings, once, if this client keeps a keyring up to date or avoids removed servers.
     async fn survey(&self) -> Result<(), Unanswered> {
+        // A single server would not report its own removal.
+        if let Some(authority) = self.authority.filter(|_| self.servers().len() > 1) {
+            let survey = async || self.set_servers(without_removed(authority, &self.servers()).await);
+            self.surveyed.get_or_init(survey).await;
+        }
         let Some(keyring) = &self.follows else { return Ok(()) };
         let survey = async || {
             let urls = keyring.survey(&self.named).await?;

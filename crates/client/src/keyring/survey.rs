@@ -4,12 +4,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use icefield_api::operations::GetTrust;
 use icefield_api::{TrustAnswer, TypedOperation};
-use icefield_pki::{ExpectedPeer, Identity, SharedPolicy, client_config_with, explain};
+use icefield_pki::rustls::ClientConfig;
+use icefield_pki::{ExpectedPeer, Fingerprint, Identity, SharedPolicy, client_config_with, explain, joining_config};
 use reqwest::Response;
 use reqwest::tls::TlsInfo;
 
 use super::Keyring;
-use super::survey_result::{AskServers, ServerList, SurveyResult};
+use super::survey_result::{AskServers, ServerList, SurveyResult, member_urls};
 use crate::body::{TRUST, read_body};
 use crate::{Http, HttpOptions};
 
@@ -50,43 +51,64 @@ impl AskServers for Keyring {
         // Servers that are refused are asked, too, because a false server may have reported their removal.
         let everyone = SharedPolicy::default();
         let tls = client_config_with(&content.bundle, content.credential.as_ref(), ExpectedPeer::Server, everyone);
-        let options = HttpOptions { connect: PATIENCE, certificates: true, ..HttpOptions::default() };
-        let http = Http::new(options, Some(tls)).client();
-        let ask = async |server: &String| {
-            // Each server answers from its own state. Otherwise all would forward the question to the leader.
-            let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(PATIENCE);
-            let answer = request.send().await?.error_for_status()?;
-            let name = sender(&answer);
-            let body = read_body(answer, TRUST).await?;
-            let list = |TrustAnswer { servers, servers_as_of: as_of, revoked, .. }| ServerList {
-                from: server.clone(),
-                name,
-                servers,
-                as_of,
-                revoked,
-            };
-            Ok(serde_json::from_slice(&body).map(list))
+        let is_known =
+            |answer: &ServerList| answer.revoked == content.policy.revoked && answer.servers == content.servers;
+        ask_all(tls, servers, most, |answers| answers.iter().all(is_known)).await
+    }
+}
+
+/// Returns the URLs of `named` that belong to the cluster's servers, as most of them say. This is for a client that has only a
+/// token, which names the `authority`. If there is no such majority, all URLs are returned.
+pub(crate) async fn without_removed(authority: Fingerprint, named: &[String]) -> Vec<String> {
+    let most = named.len() / 2 + 1;
+    let agree = |answers: &[ServerList]| answers.iter().all(|answer| answer.servers == answers[0].servers);
+    // The request that follows reports an error better.
+    let answers = ask_all(joining_config(authority), named, most, agree).await.unwrap_or_default();
+    let members = member_urls(answers, named, most);
+    if members.is_empty() { named.to_vec() } else { members }
+}
+
+/// Asks `servers` (URLs) without a token, until all have answered or failed, or `most` have answered and `is_settled` accepts that.
+async fn ask_all(
+    tls: ClientConfig,
+    servers: &[String],
+    most: usize,
+    is_settled: impl Fn(&[ServerList]) -> bool,
+) -> Result<Vec<ServerList>, reqwest::Error> {
+    let options = HttpOptions { connect: PATIENCE, certificates: true, ..HttpOptions::default() };
+    let http = Http::new(options, Some(tls)).client();
+    let ask = async |server: &String| {
+        // Each server answers from its own state. Otherwise all would forward the question to the leader.
+        let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(PATIENCE);
+        let answer = request.send().await?.error_for_status()?;
+        let name = sender(&answer);
+        let body = read_body(answer, TRUST).await?;
+        let list = |TrustAnswer { servers, servers_as_of: as_of, revoked, .. }| ServerList {
+            from: server.clone(),
+            name,
+            servers,
+            as_of,
+            revoked,
         };
-        let mut asked: FuturesUnordered<_> = servers.iter().map(ask).collect();
-        let mut answers = Vec::new();
-        let mut strangers = Vec::new();
-        while let Some(answer) = asked.next().await {
-            match answer {
-                Ok(Ok(answer)) => answers.push(answer),
-                Ok(Err(error)) => tracing::debug!(%error, "a server's answer about whom the cluster trusts is no JSON"),
-                Err(error) if explain(&error).is_some() => strangers.push(error),
-                Err(error) => tracing::debug!(%error, "a server does not say whom the cluster trusts"),
-            }
-            let is_known =
-                |answer: &ServerList| answer.revoked == content.policy.revoked && answer.servers == content.servers;
-            if answers.len() >= most && answers.iter().all(is_known) {
-                break;
-            }
+        Ok(serde_json::from_slice(&body).map(list))
+    };
+    let mut asked: FuturesUnordered<_> = servers.iter().map(ask).collect();
+    let mut answers = Vec::new();
+    let mut strangers = Vec::new();
+    while let Some(answer) = asked.next().await {
+        match answer {
+            Ok(Ok(answer)) => answers.push(answer),
+            Ok(Err(error)) => tracing::debug!(%error, "a server's answer about whom the cluster trusts is no JSON"),
+            Err(error) if explain(&error).is_some() => strangers.push(error),
+            Err(error) => tracing::debug!(%error, "a server does not say whom the cluster trusts"),
         }
-        match strangers.len() >= most.max(1) {
-            true => Err(strangers.swap_remove(0)),
-            false => Ok(answers),
+        if answers.len() >= most && is_settled(&answers) {
+            break;
         }
+    }
+    match strangers.len() >= most.max(1) {
+        true => Err(strangers.swap_remove(0)),
+        false => Ok(answers),
     }
 }
 

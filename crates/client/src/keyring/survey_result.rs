@@ -126,6 +126,18 @@ impl SurveyResult {
     }
 }
 
+/// Returns the URLs of `named` that at least `most` of the `answers` list, or at which a listed server has answered.
+pub(super) fn member_urls(answers: Vec<ServerList>, named: &[String], most: usize) -> Vec<String> {
+    let answers = first_per_server(answers);
+    let lists: Vec<&[KnownServer]> = answers.iter().map(|answer| usable(&answer.servers)).collect();
+    let members = elected(&lists, most);
+    let is_member = |url: &&String| {
+        let name = answers.iter().find(|answer| answer.from == **url).map(|answer| &answer.name);
+        members.iter().any(|member| member.url == **url || Some(&member.name) == name)
+    };
+    named.iter().filter(is_member).cloned().collect()
+}
+
 /// Keeps only the first answer of each server. A false server could name many URLs and answer at all of them.
 fn first_per_server(mut answers: Vec<ServerList>) -> Vec<ServerList> {
     let mut names = BTreeSet::new();

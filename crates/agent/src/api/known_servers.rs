@@ -1,0 +1,59 @@
+use std::time::Duration;
+
+use icefield_api::KnownServer;
+use icefield_client::{Keyring, SurveyResult};
+use icefield_pki::{Chain, Identity};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// Tells the cluster's servers from others who have a server's certificate. Whoever has the authority's key can issue one in any
+/// name, so a server must also have the key that the cluster lists for it.
+pub(super) struct KnownServers {
+    keyring: Keyring,
+    /// The URLs of servers that the user gave.
+    configured: Vec<String>,
+    /// The time of the last survey because of an unknown server, and the servers that it found.
+    surveyed: Mutex<Option<(Instant, Vec<KnownServer>)>>,
+}
+
+impl KnownServers {
+    /// The least time between two surveys, so that nobody can make agents flood their servers.
+    const APART: Duration = Duration::from_secs(1);
+
+    pub(super) fn new(keyring: Keyring, configured: Vec<String>) -> Self {
+        Self { keyring, configured, surveyed: Mutex::default() }
+    }
+
+    /// Returns true if the certificate names a server, and was not revoked.
+    pub(super) fn is_valid(&self, certificate: &Chain) -> bool {
+        matches!(self.keyring.member(certificate), Some(Identity::Server(_)))
+    }
+
+    /// Returns true if the certificate is valid, and its name and key are those of one of the cluster's servers.
+    pub(super) async fn includes(&self, certificate: &Chain) -> bool {
+        if !self.is_valid(certificate) {
+            return false;
+        }
+        let known = self.keyring.content().servers;
+        if lists(&known, certificate) {
+            return true;
+        }
+        // The server may have joined a moment ago, or may have been restored with a new key.
+        let mut surveyed = self.surveyed.lock().await;
+        let (_, current) = match &mut *surveyed {
+            Some(last) if last.0.elapsed() < Self::APART => last,
+            outdated => {
+                let result = SurveyResult::of_all(&self.keyring, &known, &self.configured).await;
+                outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))
+            }
+        };
+        // Servers of earlier versions send no list.
+        lists(current, certificate) || (known.is_empty() && current.is_empty())
+    }
+}
+
+/// Returns true if one of `servers` has the certificate's name, and either its key or none that is recorded yet.
+fn lists(servers: &[KnownServer], certificate: &Chain) -> bool {
+    let mut named = servers.iter().filter(|server| server.name == certificate.identity().name().as_str());
+    named.any(|server| server.key.is_none_or(|key| key == certificate.key()))
+}
