@@ -1,6 +1,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::call::Call;
@@ -82,29 +83,42 @@ pub(crate) fn check_inputs(
         .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })?;
     let allowed: Vec<PathBuf> = with_targets(allowed.iter().map(PathBuf::as_path)).collect();
     for (_, node) in answer["locks"]["nodes"].as_object().into_iter().flatten() {
-        let Some(source) = local_source(&node["locked"]) else { continue };
-        let source = std::fs::canonicalize(&source).unwrap_or(source);
-        // Nix takes a repository as a whole, even if the flake is in a subfolder.
-        let is_repository = |path: &PathBuf| source.join(".git").exists() && path.starts_with(&source);
-        if !allowed.iter().any(|path| source.starts_with(path) || is_repository(path)) {
-            return Err(NixError::Forbidden { what: what.into(), path: source });
+        let forbidden = |path| NixError::Forbidden { what: what.into(), path };
+        for source in local_sources(&node["locked"]).map_err(forbidden)? {
+            let source = std::fs::canonicalize(&source).unwrap_or(source);
+            // Nix takes a repository as a whole, even if the flake is in a subfolder.
+            let is_repository = |path: &PathBuf| source.join(".git").exists() && path.starts_with(&source);
+            if !allowed.iter().any(|path| source.starts_with(path) || is_repository(path)) {
+                return Err(forbidden(source));
+            }
         }
     }
     Ok(())
 }
 
-/// Returns the path of a flake's locked input if it is on this machine.
-fn local_source(locked: &Value) -> Option<PathBuf> {
+/// Returns the paths on this machine that a flake's locked input may stand for; none if it is on a network.
+///
+/// # Errors
+/// Nix, git and curl may each take its URL for another path, so it cannot be checked. The error is the path as it is written.
+fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
+    /// The schemes of networks. Every other URL counts as a path, because there are many ways to write one.
+    const REMOTE: [&str; 4] = ["http://", "https://", "git://", "ssh://"];
     let text = |name: &str| locked[name].as_str();
-    let place = match text("type")? {
-        "path" => text("path")?,
-        _ => {
-            let url = text("url")?;
-            let path = url.rsplit_once("file://").map_or(url, |(_, path)| path);
-            path.starts_with('/').then(|| path.split('?').next().unwrap_or(path))?
-        }
+    if text("type") == Some("path") {
+        return Ok(text("path").map(PathBuf::from).into_iter().collect());
+    }
+    let Some(url) = text("url").filter(|url| !REMOTE.iter().any(|scheme| url.starts_with(scheme))) else {
+        return Ok(Vec::new());
     };
-    Some(place.into())
+    let url = url.split('?').next().unwrap_or(url);
+    let written = url.strip_prefix("file://").or_else(|| url.strip_prefix("file:")).unwrap_or(url);
+    let decoded = percent_decode_str(written).decode_utf8().map_err(|_| written)?;
+    if !written.starts_with('/') || decoded.contains(['%', '?', '#']) || decoded.split('/').any(|part| part == "..") {
+        return Err(written.into());
+    }
+    // Some versions of Nix do not decode the path.
+    let undecoded = Some(PathBuf::from(written)).filter(|path| decoded != written && path.exists());
+    Ok(undecoded.into_iter().chain([PathBuf::from(&*decoded)]).collect())
 }
 
 /// Returns the paths, and for each symbolic link also its target, because Nix checks both.
@@ -126,13 +140,25 @@ mod tests {
         for (locked, place) in [
             (json!({"type": "path", "path": "/home/me/x"}), Some("/home/me/x")),
             (json!({"type": "git", "url": "file:///home/me/x?dir=y"}), Some("/home/me/x")),
+            (json!({"type": "git", "url": "file:///home/me/x?a=file:///own"}), Some("/home/me/x")),
+            (json!({"type": "git", "url": "file:/home/me/x"}), Some("/home/me/x")),
+            (json!({"type": "git", "url": "file:///home/me/x%20y"}), Some("/home/me/x y")),
             (json!({"type": "git", "url": "/home/me/x"}), Some("/home/me/x")),
             (json!({"type": "tarball", "url": "file:///x.tar.gz"}), Some("/x.tar.gz")),
             (json!({"type": "git", "url": "https://host/x"}), None),
             (json!({"type": "github", "owner": "o", "repo": "r"}), None),
             (json!(null), None),
         ] {
-            assert_eq!(local_source(&locked), place.map(PathBuf::from), "{locked}");
+            assert_eq!(local_sources(&locked), Ok(place.into_iter().map(PathBuf::from).collect()), "{locked}");
+        }
+    }
+
+    #[test]
+    fn a_url_that_could_mean_several_paths_is_refused() {
+        for url in
+            ["file:x", "file://host/x", "file:///a/../x", "file:///a/%2e%2e/x", "file:///%252e", "/a#b", "ext::x"]
+        {
+            assert!(local_sources(&json!({"type": "git", "url": url})).is_err(), "{url}");
         }
     }
 }

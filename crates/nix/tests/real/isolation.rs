@@ -1,4 +1,5 @@
 use std::fs;
+use std::process::Command;
 
 use serde_json::json;
 
@@ -11,6 +12,10 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
     let home = project.folder.path().join("home");
     fs::create_dir_all(&home).unwrap();
     fs::write(home.join("token"), "hunter2").unwrap();
+    for arguments in [&["init"][..], &["add", "token"], &["-c", "user.name=a", "-c", "user.email=a@b", "commit", "-m."]]
+    {
+        assert!(Command::new("git").args(arguments).current_dir(&home).output().unwrap().status.success());
+    }
     let (home, shop) = (home.display().to_string(), project.folder.path().join("shop").display().to_string());
     fs::create_dir_all(&shop).unwrap();
     std::os::unix::fs::symlink(&home, format!("{shop}/link")).unwrap();
@@ -18,10 +23,14 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
     let flake =
         |inputs: &str, text: &str| format!("{{ {inputs} outputs = flakes: {{ packages.{system}.web = {text}; }}; }}");
     let read = |folder: &str| format!("throw (builtins.readFile ({folder} + \"/token\"))");
-    project.write(
-        "inner/flake.nix",
-        &flake(&format!("inputs.home = {{ url = \"path:{home}\"; flake = false; }};"), &read("flakes.home")),
-    );
+    for (folder, url) in [
+        ("inner", format!("path:{home}")),
+        ("one-slash", format!("git+file:{home}")),
+        ("encoded", format!("git+file://{shop}/%2e%2e/home")),
+    ] {
+        let input = format!("inputs.home = {{ url = \"{url}\"; flake = false; }};");
+        project.write(&format!("{folder}/flake.nix"), &flake(&input, &read("flakes.home")));
+    }
     project.write("read.nix", &read(&home));
     project.write("link.nix", &read("./link"));
     project.write("reader/flake.nix", &flake("", &read(&home)));
@@ -37,6 +46,8 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
         text(format!("throw (builtins.readFile (builtins.fetchurl \"file://{home}/token\"))")),
         text(format!("(builtins.getFlake \"path:{shop}/inner\").packages.{system}.web")),
         json!("./inner#web"),
+        json!("./one-slash#web"),
+        json!("./encoded#web"),
         json!("./reader#web"),
         json!("./fetcher#web"),
         json!(format!("{home}#web")),
