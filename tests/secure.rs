@@ -261,7 +261,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     cluster.agent("n1", &["s3"], &["--join", &token]);
     wait_for("the new one", || cluster.data("n1").join("identity.pem").exists());
     let (status, body) = get_as(&old, &plan);
-    assert!(status == 401 && body.contains("good no more"), "{status} {body}");
+    assert!(status == 401 && body.contains("no longer valid"), "{status} {body}");
     assert_ne!(get_as(&cluster.data("n1"), &plan).0, 401);
 
     // A removed node is not accepted until it joins with a new token.
@@ -288,7 +288,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     });
     cluster.environment.ok(["member", "remove", "s3"]);
     let (status, body) = get_as(&cluster.data("s3"), &format!("{url}/v1/nodes/n1/plan"));
-    assert!(status == 401 && body.contains("good no more"), "{status} {body}");
+    assert!(status == 401 && body.contains("no longer valid"), "{status} {body}");
 }
 
 #[test]

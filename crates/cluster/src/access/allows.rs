@@ -16,7 +16,7 @@ pub struct Denied {
 /// one.
 ///
 /// # Errors
-/// The caller may not; the message says who may.
+/// The caller may not; the message says who may, or why the caller was not recognised.
 pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(), Denied> {
     let allowed = match (access, caller) {
         (_, Caller::Local) | (Access::Anyone, _) => true,
@@ -35,9 +35,7 @@ pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(),
         return Ok(());
     }
     Err(match caller {
-        Caller::Nobody(reason) => {
-            Denied { code: ErrorCode::Unauthenticated, message: format!("this is for {access}, and {reason}") }
-        }
+        Caller::Nobody(reason) => Denied { code: ErrorCode::Unauthenticated, message: (*reason).to_owned() },
         Caller::User { name, role, namespaces } => {
             let only = match namespaces.is_empty() {
                 true => String::new(),
@@ -75,7 +73,7 @@ mod tests {
     fn table() {
         let callers = [
             ("local", Caller::Local),
-            ("nobody", Caller::Nobody("there is neither a token nor a certificate")),
+            ("nobody", Caller::Nobody("the request has neither a token nor a certificate")),
             ("node n1", Caller::Node(name("n1"))),
             ("node n2", Caller::Node(name("n2"))),
             ("server", Caller::Server(name("s1"))),
@@ -102,7 +100,7 @@ mod tests {
         assert!(denied.message.ends_with("anna has the role deployer for the namespaces shop"), "{}", denied.message);
         let denied = allows(&Caller::Nobody("this token has ended"), Access::Viewer, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Unauthenticated);
-        assert_eq!(denied.message, "this is for the role viewer, and this token has ended");
+        assert_eq!(denied.message, "this token has ended");
     }
 
     #[test]

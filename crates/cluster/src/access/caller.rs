@@ -80,13 +80,14 @@ impl Caller {
             (Credentials::Plain, _) if trust.is_empty() => Self::Local,
             (Credentials::Certificate { identity, starts, key, .. }, _) => match identity {
                 _ if !trust.admits(identity, *starts, *key) => Self::Nobody(
-                    "this certificate is good no more: the machine was removed, or another one joined under its name, or it is for \
-                     another key than the machine's; join again with a new token",
+                    "this machine's certificate is no longer valid: the machine was removed or replaced, or the certificate is for \
+                     another key than the machine's; join again with a new token, or retire it (SIGINT stops an agent and its \
+                     replicas)",
                 ),
                 Identity::Server(name) => Self::Server(name.clone()),
                 Identity::Node(name) => Self::Node(name.clone()),
             },
-            (_, None) => Self::Nobody("there is neither a token nor a certificate"),
+            (_, None) => Self::Nobody("the request has neither a token nor a certificate"),
             (_, Some(token)) => match token.parse::<UserToken>() {
                 Err(_) => {
                     Self::Nobody("the token in this request is not a user token; those start with icefield-user.")

@@ -55,7 +55,9 @@ fn tokens_end(tokens: &[UserTokenStatus]) -> Finding {
 fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
     let lies_about = |token: &&JoinTokenStatus| token.used_by.is_none() && token.expires > now + DAY;
     let line = |token: &JoinTokenStatus| {
-        format!("{} lets any machine join as a {} for {} more days", token.id, token.role, days(token.expires - now))
+        let role = token.role;
+        let joins_as = token.name.as_ref().map_or_else(|| format!("any {role}"), |name| format!("the {role} {name}"));
+        format!("{} lets a machine join as {joins_as} for {} more days", token.id, days(token.expires - now))
     };
     Finding::new(
         "3.2",
@@ -82,13 +84,16 @@ fn quotas(spec: Option<&Spec>) -> Finding {
 fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
     const TITLE: &str = "There is a recent backup, and the key to its secrets";
     let last = |operation: &str| {
-        let done = facts.audit.iter().rev().find(|entry| entry.facts.operation == operation)?;
-        Some(done.facts.at)
+        let mut done = facts.audit.iter().rev().filter(|entry| !entry.facts.outcome.starts_with("refused"));
+        done.find(|entry| entry.facts.operation == operation).map(|entry| entry.facts.at)
     };
     let mut details = Vec::new();
     match last("backup") {
         None => details.push("the audit log knows of no backup".to_owned()),
         Some(at) if at + DAY * 7 < now => details.push(format!("the last one is {} days old", days(now - at))),
+        Some(at) if last("ca-rotate").is_some_and(|rotated| at < rotated) => {
+            details.push("the last one would bring back an authority that was rotated since".to_owned());
+        }
         Some(_) => {}
     }
     if facts.secrets > 0 && last("backup-key").is_none() {
@@ -154,6 +159,16 @@ mod tests {
         };
         let audit = vec![done("backup", NOW - DAY), done("backup-key", NOW - DAY)];
         ClusterFacts { tokens: Vec::new(), join_tokens: Vec::new(), authorities, spec: None, secrets: 3, audit }
+    }
+
+    #[test]
+    fn a_backup_does_not_count_if_it_was_refused_or_has_the_former_authority() {
+        let outcome = |audit| backups(&ClusterFacts { audit, secrets: 0, ..facts() }, NOW).outcome;
+        assert_eq!(outcome(vec![done("ca-rotate", NOW - DAY), done("backup", NOW)]), Outcome::Pass);
+        assert_eq!(outcome(vec![done("backup", NOW - DAY), done("ca-rotate", NOW)]), Outcome::Warn);
+        let mut refused = done("backup", NOW);
+        refused.facts.outcome = "refused: this is for the role admin".into();
+        assert_eq!(outcome(vec![refused]), Outcome::Warn);
     }
 
     #[test]

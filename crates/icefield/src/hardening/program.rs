@@ -1,9 +1,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use procfs::net::TcpState;
-use procfs::process::{FDTarget, LimitValue, Process, all_processes};
+use procfs::process::{FDTarget, LimitValue, MountInfo, Process, all_processes};
 use procfs::{ProcError, ProcResult};
 
 /// A running server, agent or cache of Icefield on this machine, as the kernel describes it.
@@ -21,9 +21,8 @@ pub(crate) struct Program {
     pub(crate) dumps_core: bool,
     /// True if no program that it starts can gain privileges by a set-user-id file.
     pub(crate) no_new_privileges: bool,
-    /// True if it sees another tree of file systems than the machine's first process, as with `ProtectSystem=`, or if that
-    /// process cannot be examined.
-    pub(crate) own_mounts: bool,
+    /// True if `/etc` is mounted read-only for it, as with `ProtectSystem=full` or `strict`.
+    pub(crate) system_is_read_only: bool,
     /// The TCP addresses on which it listens.
     pub(crate) listens: BTreeSet<SocketAddr>,
 }
@@ -91,12 +90,6 @@ impl Program {
             return Ok(None);
         }
         let status = process.status()?;
-        let own = process.namespaces()?.0;
-        // In some containers not even root may examine the first process.
-        let first = Process::new(1).and_then(|first| Ok(first.namespaces()?.0)).ok();
-        let mounts = |namespaces: &std::collections::HashMap<std::ffi::OsString, procfs::process::Namespace>| {
-            namespaces.get(std::ffi::OsStr::new("mnt")).map(|namespace| namespace.identifier)
-        };
         let core = process.limits()?.max_core_file_size.soft_limit;
         Ok(Some(Self {
             pid: process.pid(),
@@ -105,7 +98,7 @@ impl Program {
             privileged: status.capeff & !LISTEN_BELOW_1024 != 0,
             dumps_core: !matches!(core, LimitValue::Value(0)),
             no_new_privileges: status.nonewprivs == Some(1),
-            own_mounts: first.is_none_or(|first| mounts(&own) != mounts(&first)),
+            system_is_read_only: is_read_only(Path::new("/etc"), &process.mountinfo()?.0),
             listens: listens(process)?,
         }))
     }
@@ -127,6 +120,13 @@ impl Program {
     pub(crate) fn name(&self) -> String {
         format!("the {} with process id {}", self.role.name(), self.pid)
     }
+}
+
+/// Returns true if the innermost of the `mounts` that contain `path` is read-only. Later mounts hide earlier ones.
+fn is_read_only(path: &Path, mounts: &[MountInfo]) -> bool {
+    let containing = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
+    let innermost = containing.max_by_key(|mount| mount.mount_point.components().count());
+    innermost.is_some_and(|mount| mount.mount_options.contains_key("ro"))
 }
 
 /// Returns the TCP addresses on which a process listens.
@@ -155,7 +155,7 @@ impl Program {
             privileged: false,
             dumps_core: false,
             no_new_privileges: true,
-            own_mounts: true,
+            system_is_read_only: true,
             listens: BTreeSet::new(),
         }
     }
@@ -170,6 +170,16 @@ mod tests {
         let program = Program::sample(Role::Server, &["server", "--data", "/a", "--join=x", "--join", "y"]);
         assert_eq!(program.data(), Some("/a".into()));
         assert_eq!(program.option("--join").collect::<Vec<_>>(), ["y", "x"]);
+    }
+
+    #[test]
+    fn the_innermost_mount_decides_if_a_path_is_read_only() {
+        let mount = |place: &&str| MountInfo::from_line(&format!("2 1 8:1 / {place} - ext4 /dev/sda1 rw")).unwrap();
+        let protects = |places: &[&str]| is_read_only(Path::new("/etc"), &places.iter().map(mount).collect::<Vec<_>>());
+        assert!(!protects(&["/ rw", "/etc/hosts ro", "/et ro"]));
+        assert!(protects(&["/ rw", "/etc ro"]));
+        assert!(protects(&["/ rw", "/ ro", "/var/lib/icefield rw"]));
+        assert!(!protects(&["/etc rw", "/ ro"]));
     }
 
     #[test]

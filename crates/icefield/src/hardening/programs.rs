@@ -36,8 +36,8 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
             "Servers and caches run in a sandbox",
             Outcome::Warn,
             named(
-                servers().filter(|program| !(program.no_new_privileges && program.own_mounts)).collect(),
-                "sees the whole machine, or could gain privileges",
+                servers().filter(|program| !(program.no_new_privileges && program.system_is_read_only)).collect(),
+                "has the system's files mounted for writing, or could gain privileges",
             ),
             "NoNewPrivileges=yes, ProtectSystem=strict and ReadWritePaths=FOLDER in its unit, as nix/module.nix has it",
         ),

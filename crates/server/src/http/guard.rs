@@ -33,7 +33,7 @@ pub(super) async fn front(app: Arc<App>, route: &Route, request: Request) -> Res
     let shows_nothing =
         peer(request.extensions()).presented == Credentials::Nothing && token(request.headers()).is_none();
     let authorization = request.headers().get(AUTHORIZATION).cloned();
-    let nobody = Caller::Nobody("there is neither a token nor a certificate");
+    let nobody = Caller::Nobody("the request has neither a token nor a certificate");
     let admitted = if shows_nothing { allows(&nobody, route.operation.access, None) } else { Ok(()) };
     let mut response = match admitted {
         Ok(()) => dispatch(&app, route, request).await,
