@@ -22,7 +22,10 @@ fn each_mistake_is_explained() {
         let text = std::fs::read_to_string(&path).unwrap();
         let vars: Vec<(&str, &str)> =
             text.lines().filter_map(|line| line.strip_prefix("# given: ")?.split_once('=')).collect();
-        let evaluation = run(&text, &vars);
+        // The worker has a large stack, too: without optimisation, the deepest recursion needs more than a test's.
+        let thread = std::thread::Builder::new().stack_size(64 << 20);
+        let evaluation =
+            std::thread::scope(|scope| thread.spawn_scoped(scope, || run(&text, &vars)).unwrap().join().unwrap());
         let name = path.file_stem().unwrap().to_str().unwrap();
         settings.bind(|| insta::assert_snapshot!(name, rendered(&evaluation)));
     }

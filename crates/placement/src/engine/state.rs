@@ -83,7 +83,7 @@ impl State {
             self.full.push(0);
             self.free.extend_from_slice(self.world.limits(node));
         }
-        debug_assert_eq!(self.free.len(), self.world.nodes.len() * size);
+        assert_eq!(self.free.len(), self.world.nodes.len() * size);
         self.tallies.resize_with(self.world.services.len(), Tally::default);
     }
 
