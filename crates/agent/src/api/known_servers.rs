@@ -47,8 +47,7 @@ impl KnownServers {
                 outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))
             }
         };
-        // Servers of earlier versions send no list.
-        lists(current, certificate) || (known.is_empty() && current.is_empty())
+        lists(current, certificate)
     }
 }
 

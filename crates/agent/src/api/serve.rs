@@ -166,6 +166,7 @@ mod tests {
 
     use axum::routing::get;
     use futures_util::stream::unfold;
+    use icefield_api::KnownServer;
     use icefield_client::{HttpOptions, KeyringContent};
     use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Timestamp;
@@ -185,7 +186,8 @@ mod tests {
         let (node, s3) = (issue(Identity::Node(name("n1"))), issue(Identity::Server(name("s3"))));
         let (revoked, starts) = (s3.identity().clone(), s3.chain().starts());
         let content = |credential| KeyringContent::new(Bundle::from(&authority), Some(credential));
-        let keyring = Keyring::new(content(node));
+        let servers = vec![KnownServer { name: "s3".into(), url: String::new(), key: Some(s3.chain().key()) }];
+        let keyring = Keyring::new(KeyringContent { servers, ..content(node) });
         // This log always has new output.
         let log = async || {
             Body::from_stream(unfold((), async |()| {
