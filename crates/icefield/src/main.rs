@@ -12,6 +12,7 @@ mod command_error;
 mod command_groups;
 mod commands;
 mod connect;
+mod daemon;
 mod dev;
 mod environment;
 mod event_filter;

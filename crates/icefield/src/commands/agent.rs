@@ -1,28 +1,25 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
-use std::num::NonZero;
 use std::path::PathBuf;
 
 use clap::{Args, FromArgMatches as _};
 use icefield_agent::{
     Agent, AgentConfig, AgentError, DnsConfig, EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers,
-    Shutdown, Sources, SystemConfig, SystemdConfig, Timings,
+    Sources, SystemConfig, SystemdConfig, Timings,
 };
 use icefield_api::Capacity;
 use icefield_client::{IdentityFolder, JoinError, Keyring, KeyringContent};
 use icefield_dns::{Forward, nameservers};
 use icefield_pki::{Identity, JoinToken};
 use icefield_spec::{Bytes, Capability, Cpu, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
-use rustix::process::{Pid, Signal, geteuid, set_parent_process_death_signal};
-use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
+use rustix::process::geteuid;
 
 use crate::args::ClusterArgs;
 use crate::building::NixArguments;
 use crate::command_error::CommandError;
 use crate::connect;
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::environment::{variable, without_empty_variables};
 use crate::open_files::keep_open_files;
 use crate::token_argument::join_token;
@@ -392,34 +389,4 @@ fn memory() -> Result<Bytes, CommandError> {
 fn base_environment() -> BTreeMap<String, String> {
     const PASSED_ON: [&str; 8] = ["PATH", "HOME", "LANG", "LC_ALL", "TZ", "TMPDIR", "USER", "SHELL"];
     PASSED_ON.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
-}
-
-/// Waits for SIGTERM (leave replicas running) or SIGINT (stop them).
-pub(crate) async fn shutdown_signal() -> Shutdown {
-    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => Shutdown::Leave,
-        _ = interrupt.recv() => Shutdown::Stop,
-    }
-}
-
-/// Makes this process end with its parent, so that no process of a dev cluster is left when `dev` itself is killed.
-pub(crate) fn die_with_parent(parent: i32) -> Result<(), CommandError> {
-    set_parent_process_death_signal(Some(Signal::TERM)).map_err(|error| CommandError::new(error.to_string()))?;
-    // The parent may have ended before the call above.
-    if rustix::process::getppid().map(Pid::as_raw_nonzero).map(NonZero::get) != Some(parent) {
-        return Err(CommandError::silent());
-    }
-    Ok(())
-}
-
-/// Writes the log to standard error. `ICEFIELD_LOG` sets the level (`info`, `debug`, `icefield_server=trace`).
-pub(crate) fn log_to_stderr() {
-    let filter = variable("ICEFIELD_LOG").and_then(|levels| EnvFilter::try_new(levels.to_string_lossy()).ok());
-    let filter = filter.unwrap_or_else(|| EnvFilter::new("info,openraft=off"));
-    let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr).init();
 }

@@ -9,7 +9,7 @@ use icefield_raft::{FolderDisk, Timings};
 use icefield_server::{AuditSink, Begin, Security, Server, ServerConfig, ServerError, StartError};
 
 use crate::command_error::CommandError;
-use crate::commands::agent::{die_with_parent, log_to_stderr, shutdown_signal};
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::{allow_many_files, keep_open_files};
 use crate::token_argument::{join_token, token_or_file};
 use crate::{connect, dev, output};

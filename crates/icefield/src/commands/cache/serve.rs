@@ -12,8 +12,8 @@ use icefield_spec::{Bytes, Name};
 
 use super::source::{StoreArgs, http, open, public_key, read, secret_key, shared, store_dir};
 use crate::command_error::CommandError;
-use crate::commands::agent::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::connect;
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::allow_many_files;
 use crate::output;
 

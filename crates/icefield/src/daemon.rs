@@ -1,0 +1,42 @@
+//! The life of the processes that run until they are ended: servers, agents and caches.
+
+use std::io::IsTerminal as _;
+use std::num::NonZero;
+
+use icefield_agent::Shutdown;
+use rustix::process::{Pid, Signal, set_parent_process_death_signal};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+use crate::command_error::CommandError;
+use crate::environment::variable;
+
+/// Waits for SIGTERM (leave replicas running) or SIGINT (stop them).
+pub(crate) async fn shutdown_signal() -> Shutdown {
+    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = terminate.recv() => Shutdown::Leave,
+        _ = interrupt.recv() => Shutdown::Stop,
+    }
+}
+
+/// Makes this process end with its parent, so that no process of a dev cluster is left when `dev` itself is killed.
+pub(crate) fn die_with_parent(parent: i32) -> Result<(), CommandError> {
+    set_parent_process_death_signal(Some(Signal::TERM)).map_err(|error| CommandError::new(error.to_string()))?;
+    // The parent may have ended before the call above.
+    if rustix::process::getppid().map(Pid::as_raw_nonzero).map(NonZero::get) != Some(parent) {
+        return Err(CommandError::silent());
+    }
+    Ok(())
+}
+
+/// Writes the log to standard error. `ICEFIELD_LOG` sets the level (`info`, `debug`, `icefield_server=trace`).
+pub(crate) fn log_to_stderr() {
+    let filter = variable("ICEFIELD_LOG").and_then(|levels| EnvFilter::try_new(levels.to_string_lossy()).ok());
+    let filter = filter.unwrap_or_else(|| EnvFilter::new("info,openraft=off"));
+    let colours = std::io::stderr().is_terminal();
+    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr).init();
+}
