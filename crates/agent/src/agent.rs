@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_dns::DnsServer;
@@ -19,14 +20,14 @@ use crate::agent_loop::{AgentLoop, Alarms, Listeners};
 use crate::cgroup::Groups;
 use crate::data::{Home, access};
 use crate::discovery::Discovery;
-use crate::driver::Drivers;
+use crate::driver::{DriverHost, Drivers};
 use crate::generation::GenerationChoice;
 use crate::replica::{Launcher, free_address};
 use crate::shutdown::Shutdown;
 use crate::systemd::Systemd;
 use crate::time::Alarm;
 use crate::volumes::removal;
-use crate::{AgentConfig, AgentError, DnsConfig, ServiceUsers};
+use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers};
 
 /// The number of attempts to lock the data folder, and the pause between them.
 const LOCK_TRIES: u32 = 20;
@@ -81,16 +82,17 @@ impl Agent {
             Some(systemd) => Systemd::open(systemd, config.nix.clone(), config.shim_command.clone()).await.map(Some),
             None => Ok(None),
         };
-        let has_systemd = matches!(systemd, Ok(Some(_)));
+        let host = DriverHost {
+            exec_dir: config.exec_dir.clone(),
+            has_systemd: matches!(systemd, Ok(Some(_))),
+            separates_users: matches!(config.users, ServiceUsers::Own { .. }),
+            shim: config.shim_command.clone(),
+            dns: dns.as_ref().map(DnsServer::address),
+            ..DriverHost::new(home.clone(), config.base_env.clone(), config.nix.clone(), &config.guests)
+        };
         let launcher = Launcher {
             home: home.clone(),
-            drivers: Drivers::new(
-                config.base_env.clone(),
-                config.exec_dir.clone(),
-                home.packages(),
-                &config.nix,
-                has_systemd,
-            ),
+            drivers: Arc::new(Drivers::new(host)),
             groups: Groups::detect(&instance),
             accounts: Accounts::open(config.users.clone(), &home),
             log: config.log,
@@ -112,6 +114,12 @@ impl Agent {
         let (shutdown, requested) = oneshot::channel();
         let work = tokio::spawn(agent_loop.run(Listeners { listener, api, cache }, alarms, requested));
         Ok(Self { api, shutdown: Some(shutdown), work, dns, _lock: lock })
+    }
+
+    /// Returns the names of the drivers that an agent would have on this machine, without a systemd. `path` is its `PATH`.
+    pub fn drivers_here(path: &str, nix: NixConfig, guests: &GuestConfig) -> Vec<String> {
+        let environment = [("PATH".to_owned(), path.to_owned())].into();
+        Drivers::new(DriverHost::new(Home::new("/"), environment, nix, guests)).names()
     }
 
     /// Returns the address of its API.

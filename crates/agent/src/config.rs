@@ -9,7 +9,7 @@ use icefield_nix::{NixConfig, Sources};
 use icefield_spec::{Host, Name};
 use icefield_worker::TemplateWorker;
 
-use crate::{EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers, SystemConfig, SystemdConfig, Timings};
+use crate::{EndedLogLimits, ExchangeConfig, GuestConfig, LogLimits, Security, ServiceUsers, SystemConfig, SystemdConfig, Timings};
 
 /// The configuration of an agent.
 #[derive(Debug, Clone)]
@@ -58,6 +58,8 @@ pub struct AgentConfig {
     /// The systemd instance that runs the units of `nixos(…)` and `nix(…)` services. Without one, `nixos(…)` services cannot run
     /// here, and `nix(…)` services run under a supervisor like all others.
     pub systemd: Option<SystemdConfig>,
+    /// The settings for virtual machines.
+    pub guests: GuestConfig,
     /// The settings for answering DNS queries for service names; `None` turns that off.
     pub dns: Option<DnsConfig>,
 }

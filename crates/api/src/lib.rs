@@ -40,6 +40,7 @@ mod request_kind;
 mod role;
 mod rollout;
 mod scale;
+mod registry_login;
 mod secret;
 mod server;
 mod session;
@@ -94,6 +95,7 @@ pub use request_kind::{BodySize, RequestKind};
 pub use role::Role;
 pub use rollout::{RolloutAction, RolloutAnswer, RolloutEntry, RolloutHistory, RolloutPhase};
 pub use scale::{PlannedScale, Scale, ScaleAnswer, ScaleRequest};
+pub use registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use secret::{
     BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, SecretAnswer, SecretList, SecretRequest, SecretStatus,
     SecretValue, ServerKeyRequest,

@@ -22,7 +22,7 @@ use crate::{
     JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, NodeAction, NodeHistory, NodeSecrets, NodeStatus,
     NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer,
     RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RenewAnswer, RenewRequest, RolloutAction,
-    RolloutAnswer, RolloutHistory, RotateRequest, ScaleAnswer, ScaleRequest, SecretAnswer, SecretList, SecretRequest,
+    RegistryLogin, RegistryLoginRequest, RolloutAnswer, RolloutHistory, RotateRequest, ScaleAnswer, ScaleRequest, SecretAnswer, SecretList, SecretRequest,
     ServerKeyRequest, ServerMove, Servers, ServiceEndpoints, ServiceExplanation, SessionRequest, Status, Text,
     TrustAnswer, TypedOperation, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice,
     VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
@@ -248,6 +248,8 @@ operations! {
     /// Removes a secret; refused while services use it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
         .query(&[("namespace", "Its namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
+    /// Returns the login for one registry from a secret with such logins, so that the client can pull an image. It is audited.
+    GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
     /// Returns the values of the secrets that the node's plan names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read);
     /// Lists the nodes that a node may fetch a closure from, nearest first.

@@ -1,8 +1,12 @@
-use std::fs::File;
+use std::ffi::OsStr;
+use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read, Seek};
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
 
-use tar::Archive;
+use tar::{Archive, EntryType};
+
+use crate::entry::EntryReader;
 
 /// The position of the mark in the header of a tar archive, and the mark.
 const MARK: usize = 257;
@@ -14,7 +18,60 @@ const USTAR: &[u8] = b"ustar";
 /// # Errors
 /// The archive is damaged or has more than `most` bytes when it is decompressed, leads out of the folder, or is a ZIP archive, which
 /// is not supported.
-pub fn extract(mut file: File, to: &Path, most: u64) -> io::Result<bool> {
+pub fn extract(file: File, to: &Path, most: u64) -> io::Result<bool> {
+    open(file, most)?.map(|mut archive| archive.unpack(to)).transpose().map(|unpacked| unpacked.is_some())
+}
+
+/// Extracts a tar archive like [`extract`], but creates only plain files and folders. A link to another of its files becomes that
+/// file.
+///
+/// # Errors
+/// As for [`extract`]. Also if it is no archive, or has anything else, such as a device or a path with `..`.
+pub fn extract_files(file: File, to: &Path, most: u64) -> io::Result<()> {
+    /// The most files in such an archive.
+    const MOST_FILES: usize = 10_000;
+    let mut archive = open(file, most)?.ok_or_else(|| io::Error::other("it is no tar archive"))?;
+    let mut entries = EntryReader::new(&mut archive)?;
+    let mut links = Vec::new();
+    for _ in 0..MOST_FILES {
+        let Some(mut item) = entries.next()? else {
+            return links.into_iter().try_for_each(|(target, link)| fs::hard_link(target, link));
+        };
+        let name = Path::new(OsStr::from_bytes(&item.path)).to_owned();
+        let refuse = |what: &str| io::Error::other(format!("it has {name:?}, which {what}"));
+        let within = |path: &Path| below(to, path).ok_or_else(|| refuse("leads out of it"));
+        let path = within(&name)?;
+        let target = Path::new(OsStr::from_bytes(&item.link));
+        fs::create_dir_all(path.parent().filter(|_| path != to).unwrap_or(to))?;
+        match item.content.header().entry_type() {
+            EntryType::Regular => io::copy(&mut item.content, &mut File::create(path)?).map(drop)?,
+            EntryType::Symlink => links.push((within(&name.with_file_name(target))?, path)),
+            EntryType::Link => links.push((within(target)?, path)),
+            EntryType::Directory | EntryType::XHeader | EntryType::XGlobalHeader => {}
+            _ => return Err(refuse("is neither a file nor a folder")),
+        }
+    }
+    Err(io::Error::other(format!("it has more than {MOST_FILES} files")))
+}
+
+/// Returns `path` below `top`, or `None` if it leads out of that. There are no links below `top`.
+fn below(top: &Path, path: &Path) -> Option<PathBuf> {
+    let mut parts = Vec::new();
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => parts.push(name),
+            Component::CurDir => {}
+            Component::ParentDir => {
+                parts.pop()?;
+            }
+            Component::RootDir | Component::Prefix(_) => return None,
+        }
+    }
+    Some(parts.into_iter().fold(top.to_owned(), |path, part| path.join(part)))
+}
+
+/// Opens a tar archive that may be compressed. Returns `None` if the file is none.
+fn open(mut file: File, most: u64) -> io::Result<Option<Archive<impl Read>>> {
     let mut start = Vec::new();
     Read::by_ref(&mut file).take(6).read_to_end(&mut start)?;
     file.rewind()?;
@@ -33,10 +90,7 @@ pub fn extract(mut file: File, to: &Path, most: u64) -> io::Result<bool> {
     let mut head = Vec::new();
     // What cannot be decompressed is no archive, but may be a program that begins in the same way.
     let is_archive = Read::by_ref(&mut limited).take(512).read_to_end(&mut head).is_ok() && has_mark(&head);
-    if is_archive {
-        Archive::new(Cursor::new(head).chain(limited)).unpack(to)?;
-    }
-    Ok(is_archive)
+    Ok(is_archive.then(|| Archive::new(Cursor::new(head).chain(limited))))
 }
 
 fn has_mark(head: &[u8]) -> bool {

@@ -13,6 +13,6 @@ mod pack;
 mod unpack;
 
 pub use exact::{ExactUnpackError, UnpackedExactly, pack_exactly, size_of, unpack_exactly};
-pub use extract::extract;
+pub use extract::{extract, extract_files};
 pub use pack::pack;
 pub use unpack::{UnpackError, Unpacked, unpack};

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use icefield_plan::NodePlan;
 use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, pieces};
 
-use crate::EmitError;
+use crate::{EmitError, sandbox};
 
 const PROCESS: &str = "the environment or command line of a process";
 const SYSTEMD: &str = "the environment of a systemd unit";
@@ -47,9 +47,9 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
             program_name(service, program)
         }
         Run::Package { .. } => Err(EmitError::OwnFiles { service: service.clone() }),
-        Run::Container { image, .. } => {
-            let refused = image.chars().find(|c| c.is_control() || c.is_whitespace());
-            match refused {
+        Run::Container(container) => {
+            agents_only(service, sandbox::unwritable_of_container(container))?;
+            match sandbox::image(container).chars().find(|c| c.is_control() || c.is_whitespace()) {
                 Some(character) => Err(EmitError::Character {
                     place: format!("the image of service {service}"),
                     character,
@@ -58,8 +58,13 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
                 None => Ok(()),
             }
         }
-        Run::Nixos { .. } | Run::Microvm { .. } => Ok(()),
+        Run::Microvm(machine) => agents_only(service, sandbox::unwritable_of_microvm(machine)),
+        Run::Nixos { .. } => Ok(()),
     }
+}
+
+fn agents_only(service: &ServiceName, setting: Option<&'static str>) -> Result<(), EmitError> {
+    setting.map_or(Ok(()), |setting| Err(EmitError::AgentsOnly { service: service.clone(), setting }))
 }
 
 /// Checks that the node's address can be written into the environment of its replicas.

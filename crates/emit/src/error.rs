@@ -31,6 +31,14 @@ pub enum EmitError {
         /// The service.
         service: ServiceName,
     },
+    /// A container or virtual machine has a setting that files for Nix or systemd do not express.
+    #[error("service {service} has {setting}, which only the agents of a cluster provide; use `icefield apply`, or leave it out")]
+    AgentsOnly {
+        /// The service.
+        service: ServiceName,
+        /// The setting, in words.
+        setting: &'static str,
+    },
     /// The content of a file depends on endpoints, which are only known while the cluster runs.
     #[error(
         "the file {file:?} of service {service} contains endpoints of {peer}, which change while it runs, but the target \

@@ -20,6 +20,7 @@ mod limits;
 mod nix;
 mod package;
 mod replica;
+mod sandbox;
 mod secrets;
 mod surroundings;
 mod systemd;

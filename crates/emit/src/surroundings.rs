@@ -74,6 +74,10 @@ pub(crate) fn podman_options(unit: &Unit) -> Vec<String> {
         options.push("--cap-drop=all".into());
         options.extend(low.into_iter().chain(declared).map(|name| format!("--cap-add={name}")));
     }
+    if let Run::Container(container) = &unit.run {
+        options.extend(container.user.iter().map(|user| format!("--user={user}")));
+        options.extend(container.init.then(|| "--init".to_owned()));
+    }
     options
 }
 

@@ -45,7 +45,8 @@ fn every_replica_is_a_unit_with_its_command_and_variables_with_nix() {
                     let package = if *package == NixSource::Reference("cowsay".into()) { "cowsay" } else { "api" };
                     [vec![format!("/nix/store/{package}/bin/{}", command[0])], command[1..].to_vec()].concat()
                 }
-                Run::Container { image, .. } => {
+                Run::Container(container) => {
+                    let icefield_spec::Image::Registry(image) = &container.image else { unreachable!() };
                     let mut argv: Vec<String> = ["/nix/store/podman/bin/podman", "run", "--name=icefield-store-0"]
                         .iter()
                         .chain(&["--replace", "--rm", "--cgroups=split", "--network=host", "--umask=0027"])

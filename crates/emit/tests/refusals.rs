@@ -155,7 +155,7 @@ fn files_that_cannot_be_known_and_secrets_that_nothing_could_be_given() {
     let secret = FileContent::Secret { secret: name("key") };
     assert_snapshot!(of_web(Target::Nix, secret, Some(Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: Closures::new() })), @r#"service web of the kind nixos cannot be given the file "app.toml": write it into its modules"#);
     let text = FileContent::Text { text: "x".into() };
-    assert_snapshot!(of_web(Target::Nix, text, Some(Run::Microvm { modules: Vec::new() })), @r#"service web of the kind microvm cannot be given the file "app.toml": write it into its modules"#);
+    assert_snapshot!(of_web(Target::Nix, text, Some(Run::Microvm(Box::default()))), @r#"service web of the kind microvm cannot be given the file "app.toml": write it into its modules"#);
     let secret = refused(Target::Nix, |spec| {
         let unit = &mut spec.services.get_mut("web").expect("it is declared").unit;
         unit.run = Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: Closures::new() };

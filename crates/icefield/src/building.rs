@@ -17,14 +17,15 @@ use crate::builders::BuildersArgs;
 use crate::command_error::CommandError;
 use crate::environment::variable;
 use crate::home::home;
+use crate::images::{self, ImageSources};
 use crate::login_file::LoginFile;
 use crate::packages;
 use crate::paint::style;
 use crate::render::LiveText;
 
-/// The options for builds with Nix.
+/// The options for building programs and getting images.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Building with Nix")]
+#[command(next_help_heading = "Building")]
 pub(crate) struct BuildArguments {
     #[command(flatten)]
     pub(crate) nix: NixArguments,
@@ -56,6 +57,12 @@ pub(crate) struct BuildArguments {
     /// Show the full output of Nix and of the builds
     #[arg(long)]
     pub(crate) logs: bool,
+    /// Pull public images from this registry instead of their own, under the same paths
+    #[arg(long, env = "ICEFIELD_REGISTRY_MIRROR", value_name = "URL")]
+    registry_mirror: Option<String>,
+    /// The cluster that has the logins for registries.
+    #[arg(skip)]
+    cluster: Option<ClusterArgs>,
 }
 
 /// The options for the Nix program and its store.
@@ -118,6 +125,10 @@ impl From<NixError> for BuildFailure {
 pub(crate) trait BuildListener: Sync {
     /// Receives an event of the build of `target`.
     fn on_event(&self, target: &Target, event: Event<'_>);
+    /// Receives a line about a step that may take a while, such as pulling an image.
+    fn note(&self, line: &str);
+    /// Receives a line of output from the build of an image.
+    fn on_output(&self, _line: &str) {}
     /// Returns the flag that stops all builds once it is set.
     fn stop(&self) -> &AtomicBool;
 }
@@ -144,7 +155,7 @@ impl NixArguments {
 impl BuildArguments {
     /// Returns these options with the selected nodes of the cluster as further builders.
     pub(crate) fn on(&self, builders: &BuildersArgs, cluster: &ClusterArgs) -> Result<Self, CommandError> {
-        let mut all = self.clone();
+        let mut all = Self { cluster: Some(cluster.clone()), ..self.clone() };
         all.builder.extend(builders.find(cluster, self.nix.config().store_folder())?);
         Ok(all)
     }
@@ -165,6 +176,9 @@ impl BuildArguments {
         if self.impure {
             all.push("--impure".into());
         }
+        if let Some(mirror) = &self.registry_mirror {
+            all.extend(["--registry-mirror".into(), OsString::from(mirror)]);
+        }
         all.extend(["--build-timeout".into(), OsString::from(self.build_timeout.to_string())]);
         all
     }
@@ -177,6 +191,15 @@ impl BuildArguments {
         listener: &dyn BuildListener,
     ) -> Result<Builds, BuildFailure> {
         let mut watched = packages::pack(spec, scope.folder)?;
+        let sources = ImageSources {
+            folder: scope.folder,
+            mirror: self.registry_mirror.as_deref(),
+            cluster: self.cluster.as_ref(),
+            timeout: self.build_timeout.duration(),
+            listener,
+        };
+        watched.extend(images::pin(spec, &sources)?);
+        packages::delete_old();
         if !is_needed(spec, scope.bases) {
             return Ok(Builds { watched, ..Builds::default() });
         }
@@ -303,6 +326,17 @@ impl BuildListener for BuildView {
             });
             let text: String = lines.collect();
             let _ = live.text.show(&text);
+        }
+    }
+
+    fn note(&self, line: &str) {
+        // A closed stderr must not stop the build.
+        let _ = self.live.lock().unwrap_or_else(PoisonError::into_inner).text.note(line);
+    }
+
+    fn on_output(&self, line: &str) {
+        if self.logs {
+            self.note(&format!("image> {line}"));
         }
     }
 

@@ -134,6 +134,9 @@ fn without_builds(mut spec: Spec) -> Spec {
         if let Some(closures) = unit.run.closures_mut() {
             *closures = Default::default();
         }
+        if let icefield_spec::Run::Container(container) = &mut unit.run {
+            container.stored = None;
+        }
     }
     spec
 }

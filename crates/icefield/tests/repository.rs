@@ -40,24 +40,6 @@ fn every_example_can_be_checked_and_planned() {
 }
 
 #[test]
-fn what_no_node_can_run_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("icefield.star");
-    let text =
-        "cluster(\"c\")\nnode(\"a\", cpu = 1, memory = \"1GiB\")\nservice(\"web\", run = container(\"nginx\"))\n";
-    fs::write(&file, text).unwrap();
-    for arguments in [&["check"][..], &["plan", "--offline"]] {
-        let refused = icefield(arguments, &file);
-        let printed = String::from_utf8_lossy(&refused.stderr);
-        assert_eq!(refused.status.code(), Some(1), "{printed}");
-        assert!(
-            printed.contains("services.web.run: no node can run containers") && printed.contains("nix()"),
-            "{printed}"
-        );
-    }
-}
-
-#[test]
 fn links_between_documents_lead_somewhere() {
     let (mut links, mut broken) = (0, Vec::new());
     for page in [pages("docs"), pages("")].concat() {

@@ -6,18 +6,24 @@
 //! - [`resolver`] looks up the addresses of services, as a client of the cluster does.
 //! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
 //! - [`write_script`] writes programs that tests put in the place of real ones.
+//! - [`TestImage`] and [`TestRegistry`] supply containers; [`TestKernel`] and [`write_busybox_root`] supply microVMs.
 //! - [`sharing`] keeps a test alone that takes all processors or measures times.
 //!
 //! This crate knows nothing of clusters.
 
+mod busybox;
+mod guests;
 mod hosts;
+mod images;
 mod machine;
 mod ports;
 pub mod resolver;
 mod script;
 pub mod sharing;
 
+pub use guests::{TestKernel, write_busybox_root};
 pub use hosts::Hosts;
+pub use images::{TestImage, TestRegistry};
 pub use machine::{Machine, Program};
 pub use ports::{reserve_port, reserve_port_of};
 pub use script::write_script;

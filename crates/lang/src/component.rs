@@ -1,5 +1,5 @@
 use icefield_spec::{
-    Affinity, Balance, Condition, ConfigFile, Dependency, Health, Name, NixModule, Package, Port, Prefer,
+    Affinity, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, Image, Name, NixModule, Package, Port, Prefer,
     ProcessSettings, RestartPolicy, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update,
     Volume,
 };
@@ -35,6 +35,8 @@ pub(crate) enum Component {
     Restart(RestartPolicy),
     Process(Box<ProcessSettings>),
     Package(Package),
+    Image(Image),
+    Mount(ContainerMount),
     LogSink(SinkTarget),
 }
 

@@ -4,11 +4,13 @@
 mod base;
 mod cluster;
 mod condition;
+mod container;
 mod file;
 mod health;
 mod job;
 mod log_sink;
 mod machine;
+mod microvm;
 mod module;
 mod namespace;
 mod package;
@@ -80,8 +82,11 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &package::FETCH,
     &run::NIX,
     &run::NIXOS,
-    &run::CONTAINER,
-    &run::MICROVM,
+    &container::CONTAINER,
+    &container::DOCKERFILE,
+    &container::ARCHIVE,
+    &container::NODE_PATH,
+    &microvm::MICROVM,
     &port::DYNAMIC,
     &port::FIXED,
     &volume::VOLUME,

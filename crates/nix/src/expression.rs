@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use icefield_emit::nix_string;
-use icefield_spec::{AttributePath, Base, Name, NixModule, NixSource};
+use icefield_spec::{AttributePath, Base, Microvm, Name, NixModule, NixSource, Vmm};
 
 use crate::reference::Reference;
 use crate::scope::Scope;
@@ -80,6 +80,25 @@ impl Writer<'_> {
         for (file, text) in modules {
             let _ = write!(out, " ./{file}");
             files.insert(file, text.to_owned());
+        }
+        out.push_str(" ];\n}\n");
+        Ok(self.finished(files, out))
+    }
+
+    /// Returns the files for a virtual machine with NixOS. The result has `kernel`, `initrd` and `cmdline`, and `root` if the store
+    /// cannot be shared with the guest.
+    pub(crate) fn guest(&mut self, what: &str, system: &str, machine: &Microvm) -> Result<Files, NixError> {
+        let mut files = Files::from([("guest.nix".to_owned(), include_str!("guest.nix").to_owned())]);
+        let mut out = head(what, system);
+        let _ = write!(
+            out,
+            "icefield.guest {{\n  evalConfig = {};\n  modules = [ (import ./guest.nix {{ hasStoreDisk = {}; }})",
+            self.eval_config(machine.nixpkgs.as_deref())?,
+            machine.vm.vmm == Vmm::Firecracker,
+        );
+        for (at, module) in machine.modules.iter().enumerate() {
+            let _ = write!(out, " ./module-{at}.nix");
+            files.insert(format!("module-{at}.nix"), module.text.clone());
         }
         out.push_str(" ];\n}\n");
         Ok(self.finished(files, out))

@@ -118,6 +118,10 @@ in
   system =
     { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.toplevel;
 
+  # The files that a virtual machine boots from; see guest.nix.
+  guest =
+    { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.icefieldGuest;
+
   # The whole system of a configuration of a flake, with modules added to it.
   configured =
     {

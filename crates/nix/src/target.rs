@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use icefield_spec::{Base, Machine, Name, NixSource, Revision, Run, ServiceName, Spec, Unit};
+use icefield_spec::{Base, Image, Machine, Name, NixSource, Revision, Run, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
 use crate::evaluation::Evaluation;
@@ -183,7 +183,20 @@ impl Collector<'_, '_> {
                     }
                     self.writer.service(name.name(), &what, system, modules, nixpkgs.as_deref())?
                 }
-                Run::Exec { .. } | Run::Package { .. } | Run::Container { .. } | Run::Microvm { .. } => continue,
+                Run::Container(container) => {
+                    let Image::Nix { nix } = &container.image else { continue };
+                    self.source(&what, nix, &mut inputs)?;
+                    let command = [container.entrypoint.as_deref().unwrap_or_default(), &container.command].concat();
+                    self.writer.program(name.name(), &what, system, nix, &command)?
+                }
+                Run::Microvm(machine) => {
+                    self.nixpkgs(machine.nixpkgs.as_deref(), &mut inputs);
+                    for module in &machine.modules {
+                        self.text(&what, &module.text, &mut inputs)?;
+                    }
+                    self.writer.guest(&what, system, machine)?
+                }
+                Run::Exec { .. } | Run::Package { .. } => continue,
             };
             self.add(kind, name, system, files, inputs);
         }

@@ -40,10 +40,10 @@ pub struct Demand {
     pub beside: bool,
 }
 
-/// Returns the driver that the node's agent must have for `unit`. Only a unit of a NixOS module needs one; every agent
-/// has the drivers for all others.
+/// Returns the driver that the node's agent must have for `unit`. Only NixOS modules, containers and virtual machines need one;
+/// all other units can be placed on every node.
 pub fn driver_of(unit: &Unit) -> Option<&'static str> {
-    unit.run.is_node_wide().then(|| unit.run.kind())
+    (unit.run.is_node_wide() || unit.run.is_sandboxed()).then(|| unit.run.driver())
 }
 
 impl Demand {

@@ -18,6 +18,11 @@ pub enum Package {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         exclude: Vec<String>,
     },
+    /// A single file beside the declaration, such as a kernel.
+    File {
+        /// The file's path, relative to the folder of the declaration.
+        path: String,
+    },
     /// An archive or a single program, which `icefield` downloads.
     Download {
         /// Its address.
@@ -38,7 +43,7 @@ impl Package {
     pub const fn stored(&self) -> Option<&StorePath> {
         match self {
             Self::Stored { path } => Some(path),
-            Self::Folder { .. } | Self::Download { .. } => None,
+            Self::Folder { .. } | Self::File { .. } | Self::Download { .. } => None,
         }
     }
 }

@@ -1,7 +1,12 @@
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Closures, NixModule, NixSource, Package, StorePath};
+use crate::{
+    Closures, Container, ContainerMount, Image, ImageFiles, Microvm, Name, NixModule, NixSource, Package, StorePath,
+    VmSettings, Vmm,
+};
 
 /// The program that a replica runs.
 ///
@@ -42,62 +47,141 @@ pub enum Run {
         #[serde(default, skip_serializing_if = "Closures::is_empty")]
         closures: Closures,
     },
-    /// A container image.
-    Container {
-        /// The image, with its tag or digest.
-        image: String,
-        /// The command to run instead of the image's own.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        command: Vec<String>,
-    },
-    /// A virtual machine that runs NixOS.
-    Microvm {
-        /// The NixOS modules of the guest.
-        modules: Vec<NixModule>,
-    },
+    /// A container.
+    Container(Box<Container>),
+    /// A virtual machine with a system of its own.
+    Microvm(Box<Microvm>),
 }
 
 impl Run {
-    /// Returns the word for this kind, which is also the name of the driver that runs it.
+    /// Returns the word for this kind.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Exec { .. } => "exec",
             Self::Package { .. } => "package",
             Self::Nix { .. } => "nix",
             Self::Nixos { .. } => "nixos",
-            Self::Container { .. } => "container",
-            Self::Microvm { .. } => "microvm",
+            Self::Container(_) => "container",
+            Self::Microvm(_) => "microvm",
         }
+    }
+
+    /// Returns the name of the agent's driver that runs this.
+    pub fn driver(&self) -> &'static str {
+        match (self, self.vm().map(|vm| vm.vmm)) {
+            (Self::Container(_), Some(Vmm::Qemu)) => "container-qemu",
+            (Self::Container(_), Some(Vmm::Firecracker)) => "container-firecracker",
+            (_, Some(Vmm::Qemu)) => "microvm-qemu",
+            (_, Some(Vmm::Firecracker)) => "microvm-firecracker",
+            (_, None) => self.kind(),
+        }
+    }
+
+    /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
+    pub fn needs_of_driver(driver: &str) -> Option<&'static str> {
+        Some(match driver {
+            "nix" => "Nix",
+            "nixos" => "Nix, and the option --systemd system",
+            "container" => "Podman (Debian: apt install podman slirp4netns)",
+            "microvm-qemu" => "QEMU and mke2fs (Debian: apt install qemu-system-x86 e2fsprogs)",
+            "microvm-firecracker" => "Firecracker, /dev/kvm, mke2fs, slirp4netns, ip and unshare",
+            "container-qemu" => "Podman, QEMU, mke2fs, and a kernel that it can read (in /boot, or --guest-kernel)",
+            "container-firecracker" => {
+                "Podman, Firecracker, /dev/kvm, mke2fs, slirp4netns, ip, unshare, and the option --guest-kernel"
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the settings of the virtual machine that each replica has, if it has one.
+    pub fn vm(&self) -> Option<&VmSettings> {
+        match self {
+            Self::Container(container) => container.vm.as_ref(),
+            Self::Microvm(machine) => Some(&machine.vm),
+            _ => None,
+        }
+    }
+
+    /// Returns the numbers that ports have for the program if they are not those on the node. `None` if the program shares the
+    /// network of its node.
+    pub fn published(&self) -> Option<&BTreeMap<Name, u16>> {
+        match self {
+            Self::Container(container) if !container.host_network => Some(&container.publish),
+            Self::Microvm(machine) => Some(&machine.publish),
+            _ => None,
+        }
+    }
+
+    /// True if the program has a file system of its own: it runs in a container or a virtual machine.
+    pub const fn is_sandboxed(&self) -> bool {
+        matches!(self, Self::Container(_) | Self::Microvm(_))
     }
 
     /// Returns the command, or an empty slice if this kind has none.
     pub fn command(&self) -> &[String] {
         match self {
-            Self::Exec { command }
-            | Self::Package { command, .. }
-            | Self::Nix { command, .. }
-            | Self::Container { command, .. } => command,
-            Self::Nixos { .. } | Self::Microvm { .. } => &[],
+            Self::Exec { command } | Self::Package { command, .. } | Self::Nix { command, .. } => command,
+            Self::Container(container) => &container.command,
+            Self::Nixos { .. } | Self::Microvm(_) => &[],
         }
     }
 
-    /// Returns the store paths of the build, or `None` if Nix does not build this kind.
-    pub const fn closures(&self) -> Option<&Closures> {
+    /// Returns the store paths of the build, or `None` if Nix does not build this.
+    pub fn closures(&self) -> Option<&Closures> {
         match self {
             Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
+            Self::Container(container) if matches!(container.image, Image::Nix { .. }) => Some(&container.closures),
+            Self::Microvm(machine) if !machine.modules.is_empty() => Some(&machine.closures),
             _ => None,
         }
     }
 
-    /// Returns the store paths of the build for filling in, or `None` if Nix does not build this kind.
-    pub const fn closures_mut(&mut self) -> Option<&mut Closures> {
+    /// Returns the store paths of the build for filling in, or `None` if Nix does not build this.
+    pub fn closures_mut(&mut self) -> Option<&mut Closures> {
+        self.closures()?;
         match self {
             Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
-            _ => None,
+            Self::Container(container) => Some(&mut container.closures),
+            Self::Microvm(machine) => Some(&mut machine.closures),
+            Self::Exec { .. } | Self::Package { .. } => None,
         }
     }
 
-    /// Returns the path of the files that nodes of `system` must have to run this. `None` if it needs none, or they are not built yet.
+    /// Returns the packages that the declaration names. The parts of an image are not among them.
+    pub fn packages(&self) -> Vec<&Package> {
+        match self {
+            Self::Package { package, .. } => vec![package],
+            Self::Container(container) => {
+                let packages = container.mounts.values().filter_map(|mount| match mount {
+                    ContainerMount::Package { package } => Some(package),
+                    _ => None,
+                });
+                packages.collect()
+            }
+            Self::Microvm(machine) => [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten().collect(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns the [`Self::packages`] for replacing them.
+    pub fn packages_mut(&mut self) -> Vec<&mut Package> {
+        match self {
+            Self::Package { package, .. } => vec![package],
+            Self::Container(container) => {
+                let packages = container.mounts.values_mut().filter_map(|mount| match mount {
+                    ContainerMount::Package { package } => Some(package),
+                    _ => None,
+                });
+                packages.collect()
+            }
+            Self::Microvm(machine) => {
+                [&mut machine.kernel, &mut machine.initrd, &mut machine.root].into_iter().flatten().collect()
+            }
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns the closure or package with the program for nodes of `system`. `None` if it has none, or that is not built yet.
     pub fn path_on(&self, system: &str) -> Option<&StorePath> {
         match self {
             Self::Package { package, .. } => package.stored(),
@@ -105,13 +189,30 @@ impl Run {
         }
     }
 
+    /// Returns the image for nodes of `system`, if this is a container and the cluster has its image.
+    pub fn image_on(&self, system: &str) -> Option<&ImageFiles> {
+        self.images()?.get(system)
+    }
+
+    /// Returns the paths that nodes of `system` must have to run this.
+    pub fn paths_on(&self, system: &str) -> impl Iterator<Item = &StorePath> {
+        let packages = self.packages().into_iter().filter_map(Package::stored);
+        let image = self.image_on(system).into_iter().flat_map(ImageFiles::paths);
+        packages.chain(image).chain(self.closures().and_then(|closures| closures.get(system)))
+    }
+
     /// Returns the paths that nodes of any system must have to run this.
     pub fn paths(&self) -> impl Iterator<Item = &StorePath> {
-        let package = match self {
-            Self::Package { package, .. } => package.stored(),
+        let packages = self.packages().into_iter().filter_map(Package::stored);
+        let images = self.images().into_iter().flat_map(BTreeMap::values).flat_map(ImageFiles::paths);
+        packages.chain(images).chain(self.closures().into_iter().flat_map(Closures::values))
+    }
+
+    fn images(&self) -> Option<&BTreeMap<String, ImageFiles>> {
+        match self {
+            Self::Container(container) => Some(&container.stored.as_ref()?.systems),
             _ => None,
-        };
-        package.into_iter().chain(self.closures().into_iter().flat_map(Closures::values))
+        }
     }
 
     /// True if two replicas cannot share a node, because each would be the same part of the node's system.

@@ -22,6 +22,7 @@ mod process;
 mod resources;
 mod rules;
 mod run;
+mod sandbox;
 mod services;
 mod sizes;
 mod syntax;

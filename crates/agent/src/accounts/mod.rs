@@ -169,7 +169,8 @@ impl Accounts {
         if self.users != ServiceUsers::Agent {
             return None;
         }
-        let missing = unit.process.of_root().join(", ");
+        // A sandbox provides these without root.
+        let missing = if unit.run.is_sandboxed() { String::new() } else { unit.process.of_root().join(", ") };
         let how = match &unit.user {
             None if missing.is_empty() => return None,
             None => format!("without its {missing}"),

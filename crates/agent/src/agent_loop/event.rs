@@ -3,6 +3,7 @@ use icefield_plan::{Generation, ReplicaId};
 use icefield_spec::Health;
 
 use super::RenderedFiles;
+use super::preparations::PreparedUnit;
 use crate::closures::FetchedClosure;
 use crate::core::CheckResult;
 use crate::log_sinks::SinkReport;
@@ -29,6 +30,8 @@ pub(crate) enum AgentEvent {
     VolumesCopied(VolumeCopy),
     /// A closure was fetched, or could not be.
     ClosureFetched(FetchedClosure),
+    /// A driver has prepared a unit, or could not.
+    UnitPrepared(PreparedUnit),
     /// Output was sent to a log sink, or could not be.
     LogSinkReported(SinkReport),
 }

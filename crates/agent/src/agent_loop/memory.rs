@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::AgentLoop;
-use crate::cgroup::{groups_of, killed_singly, last_killed, memory_kills};
+use crate::cgroup::{groups_of, killed_singly, last_killed, memory_kills, with_subgroups};
 use crate::core::Moment;
 use crate::replica::Run;
 use crate::time::align_down;
@@ -59,6 +59,7 @@ impl AgentLoop {
 pub(super) fn watch_memory(run: &mut Run) {
     run.memory_kills.groups = match (&run.order.units, run.process.as_ref().and_then(|process| process.pid())) {
         (Some(_), Some(pid)) => killed_singly(&groups_of(pid)),
+        _ if run.order.sandbox.is_some() => killed_singly(&with_subgroups(&run.order.groups)),
         _ => killed_singly(&run.order.groups),
     };
 }

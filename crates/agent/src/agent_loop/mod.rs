@@ -5,6 +5,7 @@ mod files;
 mod foreign_ports;
 mod log_sinks;
 mod memory;
+mod preparations;
 mod renamed;
 mod renderer;
 mod replicas;
@@ -41,6 +42,7 @@ use crate::activation::Activation;
 use crate::cgroup::Groups;
 use crate::core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
+use crate::driver::shut_down_drivers;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
 use crate::log_sinks::LogSinks;
@@ -137,6 +139,7 @@ impl AgentLoop {
             let Some(order) = order else { continue };
             let mut run = Run::new(Arc::new(order), home);
             match running {
+                Some((process, watch)) if is_starting => self.runs.resume_sandbox(&run, process, watch, &mut self.tasks),
                 Some((process, watch)) => {
                     tracing::info!(replica = %id, pid = process.pid(), "taken over");
                     run.adopt(process.clone(), self.state.is_healthy(&id));
@@ -144,7 +147,7 @@ impl AgentLoop {
                     self.runs.await_end(&run, process, watch, &mut self.tasks);
                 }
                 None if is_starting => self.runs.resume_start(&run, &mut self.tasks),
-                None => self.runs.unmount(&run).await,
+                None => self.runs.release(&run).await,
             }
             self.runs.insert(id, run);
         }
@@ -224,6 +227,10 @@ impl AgentLoop {
                 self.request_missing();
                 // The plan may have changed while it was fetched.
                 self.release_closures();
+            }
+            AgentEvent::UnitPrepared(unit) => {
+                self.requirements.preparations.record(unit);
+                self.request_missing();
             }
             AgentEvent::LogSinkReported(report) => self.log_sinks.on_report(report),
         }
@@ -344,6 +351,8 @@ impl AgentLoop {
             }
         }
         private::clear(&self.launcher.home);
+        let home = self.launcher.home.clone();
+        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&home)).await;
     }
 
     /// Ends the agent and leaves its replicas to the next one. Singletons may run on for as long as the change of agents may take.

@@ -6,17 +6,19 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::AgentLoop;
+use super::preparations::Preparations;
 use super::server_link::set;
 use crate::closures::{Closures, planned_closures};
 use crate::data::Home;
 use crate::discovery::{EndpointFiles, used_services};
 use crate::secrets::SecretStore;
 
-/// The things that replicas need before they can start: secrets, closures, and the endpoints of services.
+/// The things that replicas need before they can start: secrets, closures, unpacked images, and the endpoints of services.
 pub(super) struct Requirements {
     pub(super) secrets: SecretStore,
     pub(super) closures: Closures,
     pub(super) endpoints: EndpointFiles,
+    pub(super) preparations: Preparations,
     home: Home,
     /// The versions of secrets that are missing.
     pub(super) missing_secrets: watch::Sender<BTreeSet<SecretVersion>>,
@@ -29,6 +31,7 @@ impl Requirements {
             secrets: SecretStore::default(),
             closures: Closures::new(home.closures(), home.packages()),
             endpoints: EndpointFiles::new(home.clone()),
+            preparations: Preparations::default(),
             home: home.clone(),
             missing_secrets: watch::Sender::default(),
             missing_closures: watch::Sender::default(),
@@ -45,9 +48,10 @@ impl Requirements {
         set(&self.missing_secrets, self.secrets.retain_planned(plan));
         set(&self.missing_closures, self.closures.missing(&planned_closures(plan)));
         let mut waiting = BTreeMap::new();
-        for id in plan.replicas.keys() {
+        for (id, replica) in &plan.replicas {
             let Some(planned) = plan.unit(id) else { continue };
-            if let Some(reason) = self.missing_reason(id, &planned.unit, &plan.system) {
+            let reason = self.missing_reason(id, &planned.unit, &plan.system);
+            if let Some(reason) = reason.or_else(|| self.preparations.missing_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
             }
         }
@@ -76,11 +80,14 @@ impl AgentLoop {
     /// Finds the replicas that cannot start yet because closures, secrets or endpoints are missing, and requests those.
     pub(super) fn request_missing(&mut self) {
         let Some(plan) = self.generation.plan() else { return };
+        let Requirements { closures, preparations, .. } = &mut self.requirements;
+        let has_files = |unit: &Unit| closures.missing_reason(unit, &plan.system).is_none();
+        preparations.request(plan, &self.launcher.drivers, has_files, &mut self.tasks);
         let mut waiting = self.requirements.request_missing(plan);
         waiting.extend(self.waiting_for_volumes());
         for (id, reason) in &waiting {
             if self.state.waits_for(id) != Some(reason) {
-                tracing::info!(replica = %id, "cannot be started for now: it {reason}");
+                tracing::info!(replica = %id, "cannot be started for now: {reason}");
             }
         }
         self.state.set_waiting(waiting);
@@ -95,6 +102,7 @@ impl AgentLoop {
             let packages = self.launcher.home.packages();
             // A package may have many files. The agent need not wait, and whatever stays is deleted at the next start.
             spawn_blocking(move || packages.delete_taken_out());
+            self.requirements.preparations.tidy(&self.launcher.drivers);
         }
     }
 }

@@ -11,10 +11,10 @@ use tokio::task::spawn_blocking;
 use super::{AgentEvent, CheckedRun, Tasks};
 use crate::core::NodeState;
 use crate::data::ReplicaHome;
-use crate::driver::NotStarted;
+use crate::driver::{NotStarted, driver_of};
 use crate::probe::{CheckedReplica, run_check};
 use crate::process::Process;
-use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, await_end, launch};
+use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, await_end, await_ready, launch};
 use crate::shim::{RunOrder, renew_private_tmp};
 use crate::time::{Uptime, since_1970};
 use crate::volumes::{Mounter, change_owner_of_folders};
@@ -108,7 +108,7 @@ impl Runs {
         let mounter = self.mounter.clone();
         tasks.spawn(async move {
             let (outcome, exit) = await_end(&home, &order, &process, &mut watch).await;
-            unmount(&mounter, &order).await;
+            release(&mounter, &order, home).await;
             event(&order, RunEvent::Ended(outcome, exit))
         });
     }
@@ -122,9 +122,16 @@ impl Runs {
         self.follow(run, started, tasks);
     }
 
-    /// Unmounts the volumes of a run that has ended.
-    pub(super) async fn unmount(&self, run: &Run) {
-        unmount(&self.mounter, &run.order).await;
+    /// Continues a run whose container or virtual machine was not ready yet when an earlier agent ended.
+    pub(super) fn resume_sandbox(&self, run: &Run, process: Process, watch: RunWatch, tasks: &mut Tasks) {
+        let order = Arc::clone(&run.order);
+        let home = run.home.clone();
+        self.follow(run, async move { await_ready(&home, &order, process, watch).await }, tasks);
+    }
+
+    /// Cleans up after a run that has ended.
+    pub(super) async fn release(&self, run: &Run) {
+        release(&self.mounter, &run.order, run.home.clone()).await;
     }
 
     /// Returns the parameters of a new run.
@@ -189,7 +196,7 @@ impl Runs {
                 }
                 Err(error) => RunEvent::NotStarted(error),
             };
-            unmount(&mounter, &order).await;
+            release(&mounter, &order, home).await;
             event(&order, last)
         });
     }
@@ -217,10 +224,10 @@ impl Runs {
             (Some(secret), Some(process), Probe::Exec { .. }) => process.variables(&secret.names),
             _ => Vec::new(),
         };
-        let mut shim = self.shim.clone();
-        shim.extend(["check".into(), run.home.root().into()]);
+        let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
+        let (shim, enter) = (with("check"), order.sandbox.as_ref().map(|_| with("command")));
         let authorities = Arc::clone(&self.authorities);
-        let replica = CheckedReplica { order: Arc::clone(order), secrets, shim, authorities };
+        let replica = CheckedReplica { order: Arc::clone(order), secrets, shim, enter, authorities };
         let id = id.clone();
         tasks.spawn(async move {
             let result = run_check(&health, &replica).await;
@@ -260,9 +267,13 @@ fn event(order: &RunOrder, event: RunEvent) -> AgentEvent {
     AgentEvent::Run(NumberedRunEvent { id: order.replica.clone(), run: order.run, event })
 }
 
-/// Unmounts the volumes of a run. A failure is only logged: the replica has ended all the same, and its next run uses the mount
-/// that is left.
-async fn unmount(mounter: &Mounter, order: &RunOrder) {
+/// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has ended all the same, and
+/// its next run uses the mount that is left.
+async fn release(mounter: &Mounter, order: &Arc<RunOrder>, home: ReplicaHome) {
+    if order.sandbox.is_some() {
+        let order = Arc::clone(order);
+        let _ = spawn_blocking(move || driver_of(&order).clean_up(&order, &home)).await;
+    }
     for error in mounter.unmount(&order.mounts).await {
         tracing::warn!(replica = %order.replica, "{error}");
     }

@@ -132,7 +132,7 @@ impl AgentLoop {
         link.tasks.spawn(self.generation_follower(&servers, &link).run(events.clone()));
         link.tasks.spawn(self.secret_fetcher(&servers).run(events.clone()));
         if let Some(cache) = cache {
-            let has_nix = self.launcher.drivers.kinds().iter().any(|kind| kind == "nix");
+            let has_nix = self.launcher.drivers.names().iter().any(|kind| kind == "nix");
             let nix = has_nix.then(|| self.config.nix.clone());
             link.tasks.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
@@ -167,7 +167,7 @@ impl AgentLoop {
             let host = if at.ip().is_unspecified() { address.clone() } else { at.ip().into() };
             AgentUrl::new(self.config.security.keyring().is_some(), host, at.port())
         };
-        let drivers = [self.launcher.drivers.kinds(), self.launcher.accounts.drivers()].concat();
+        let drivers = [self.launcher.drivers.names(), self.launcher.accounts.drivers()].concat();
         let drivers = drivers.iter().filter_map(|driver| driver.parse().ok()).take(Heartbeat::DRIVERS).collect();
         Heartbeats {
             servers: servers.clone(),

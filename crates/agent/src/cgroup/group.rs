@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use icefield_spec::{Bytes, Cpu};
 
 use super::hierarchy::{FOLDER, OwnGroups};
+use super::runtime::{in_all_hierarchies, with_subgroups};
 use super::setting::{self, Setting};
 use super::tasks::most_tasks;
 
@@ -78,7 +79,7 @@ impl Groups {
             let Some(folder) = folder else { continue };
             let group = folder.join(replica);
             // A group left from the previous run still counts that run's memory.
-            let _ = fs::remove_dir(&group);
+            let _ = remove_with_subgroups(&group);
             if let Err(error) = create(&group, &settings) {
                 made.push(group);
                 Self::remove(&made);
@@ -91,15 +92,28 @@ impl Groups {
 
     /// Removes the groups of a replica whose processes have ended, and the agent's own groups above them if those are empty.
     pub(crate) fn remove(groups: &[PathBuf]) {
+        let others = groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default();
         for group in groups {
-            if let Err(error) = fs::remove_dir(group)
+            if let Err(error) = remove_with_subgroups(group)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::debug!(group = %group.display(), %error, "a control group stays");
             }
             remove_above(group);
         }
+        // A runtime fails if the folders above are removed while it creates a group, so they stay until the last replica is gone.
+        let is_last = groups.first().and_then(|group| group.parent()).is_some_and(|above| !above.exists());
+        for group in others {
+            let _ = remove_with_subgroups(&group);
+            if is_last {
+                remove_above(&group);
+            }
+        }
     }
+}
+
+fn remove_with_subgroups(group: &Path) -> io::Result<()> {
+    with_subgroups(&[group.to_owned()]).iter().rev().try_for_each(fs::remove_dir)
 }
 
 /// Removes the two folders above a group, unless other replicas or agents still have groups in them.

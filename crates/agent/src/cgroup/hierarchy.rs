@@ -41,6 +41,19 @@ impl OwnGroups {
     }
 }
 
+/// Returns the folders of a process's groups in all hierarchies, from the same files as [`OwnGroups::parse`].
+pub(super) fn own_folders(mounts: &str, groups: &str) -> Vec<PathBuf> {
+    let own = |mount: CgroupMount<'_>| {
+        let group = match mount.kind {
+            "cgroup2" => group_of(groups, ""),
+            "cgroup" => mount.controllers.split(',').find_map(|controller| group_of(groups, controller)),
+            _ => None,
+        };
+        own_folder(&mount, group?)
+    };
+    mounts.lines().filter_map(CgroupMount::parse).filter_map(own).collect()
+}
+
 /// One line of mountinfo: `36 25 0:31 ROOT POINT OPTIONS [TAGS…] - KIND SOURCE SUPER`.
 struct CgroupMount<'a> {
     root: &'a str,

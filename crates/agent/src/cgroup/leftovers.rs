@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::memory_kills;
+use super::{memory_kills, with_subgroups};
 
 /// The processes that a program leaves in its control groups when it has ended.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Leftovers {
     /// Kills every process in the groups and returns their number.
     pub(crate) fn kill(&self) -> usize {
         let mut found = 0;
-        for group in &self.groups {
+        for group in with_subgroups(&self.groups) {
             let members = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             for pid in members.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
                 let _ = kill_process(pid, Signal::KILL);

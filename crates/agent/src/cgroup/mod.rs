@@ -7,6 +7,7 @@ mod group;
 mod hierarchy;
 mod leftovers;
 mod memory_kills;
+mod runtime;
 mod setting;
 mod tasks;
 
@@ -14,4 +15,5 @@ pub(crate) use group::Groups;
 pub(crate) use hierarchy::groups_of;
 pub(crate) use leftovers::Leftovers;
 pub(crate) use memory_kills::{killed_singly, last_killed, memory_kills};
+pub(crate) use runtime::{has_version_1, path_for_runtime, with_subgroups};
 pub(crate) use tasks::most_tasks;

@@ -4,4 +4,4 @@ mod fetch;
 mod store;
 
 pub(crate) use fetch::{ClosureFetcher, FetchedClosure};
-pub(crate) use store::{Closures, closure_of, planned_closures};
+pub(crate) use store::{Closures, planned_closures};

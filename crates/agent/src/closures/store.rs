@@ -23,14 +23,9 @@ pub(crate) struct Closures {
     peer_problems: Vec<String>,
 }
 
-/// Returns the closure or the package that a unit runs from on nodes of `system`.
-pub(crate) fn closure_of<'a>(unit: &'a Unit, system: &str) -> Option<&'a StorePath> {
-    unit.run.path_on(system)
-}
-
 /// Returns the closures that `plan` needs.
 pub(crate) fn planned_closures(plan: &NodePlan) -> BTreeSet<StorePath> {
-    plan.units.values().filter_map(|planned| closure_of(&planned.unit, &plan.system)).cloned().collect()
+    plan.units.values().flat_map(|planned| planned.unit.run.paths_on(&plan.system)).cloned().collect()
 }
 
 impl Closures {
@@ -48,7 +43,7 @@ impl Closures {
 
     /// Returns the reason why a unit cannot start, if its closure is missing.
     pub(crate) fn missing_reason(&self, unit: &Unit, system: &str) -> Option<String> {
-        let path = closure_of(unit, system).filter(|path| !self.present.contains(*path))?;
+        let path = unit.run.paths_on(system).find(|path| !self.present.contains(*path))?;
         let name = if path.is_package() { format!("its package {}", path.short()) } else { path.to_string() };
         Some(match self.failures.get(path) {
             Some(error) => format!("waits for {name}, which cannot be fetched: {error}"),

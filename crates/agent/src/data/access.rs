@@ -31,6 +31,14 @@ impl Access {
         }
     }
 
+    /// Returns the access for a replica in a sandbox, whose users do not come through the node's folders.
+    pub(crate) fn of_sandbox(account: Option<&Account>) -> Self {
+        match Self::of(account) {
+            Self::Everyone => Self::Agent,
+            access => access,
+        }
+    }
+
     /// Ensures that a folder on the way to the replica's files exists. Users may pass through it, but not list it.
     pub(crate) fn ensure_passable(self, folder: &Path) -> io::Result<()> {
         self.make(folder, 0o710, 0o711)

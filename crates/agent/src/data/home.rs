@@ -27,6 +27,8 @@ use crate::core::Incarnation;
 /// fetching/<hash>/       the parts of a closure that is being fetched
 /// closures/<hash>-<name> a link that keeps a closure in the Nix store
 /// packages/<hash>/       the files that come with a program, read-only
+/// containers/            the images of Podman, and what containers write
+/// machines/              the disks, kernels and snapshots that virtual machines share
 /// volumes/web-3/data/    a volume of web/3, which stays when the replica goes
 /// volumes/web-3.lock     locked by the supervisor that uses these volumes
 /// volumes/migrate-job/   the volumes of a job, which have a lock as well
@@ -50,6 +52,7 @@ pub(crate) struct Home {
 /// process.json           the process of that run
 /// exit.json              the way in which it ended
 /// start-error            the reason why it could not be started
+/// ready, outcome.json    the progress of a container or a virtual machine, from its monitor
 /// fence                  the time until which a singleton may run
 /// healthy.json           exists as long as the replica is healthy
 /// log, log.1, log.2, …   its output, newest first
@@ -122,6 +125,14 @@ impl Home {
     /// Returns the packages of programs that are unpacked here.
     pub(crate) fn packages(&self) -> UnpackedPackages {
         UnpackedPackages::new(self.root.join("packages"))
+    }
+
+    pub(crate) fn containers(&self) -> PathBuf {
+        self.root.join("containers")
+    }
+
+    pub(crate) fn machines(&self) -> PathBuf {
+        self.root.join("machines")
     }
 
     pub(crate) fn volumes(&self) -> PathBuf {
@@ -287,6 +298,14 @@ impl ReplicaHome {
 
     pub(crate) fn start_error(&self) -> PathBuf {
         self.root.join("start-error")
+    }
+
+    pub(crate) fn ready(&self) -> PathBuf {
+        self.root.join("ready")
+    }
+
+    pub(crate) fn outcome(&self) -> PathBuf {
+        self.root.join("outcome.json")
     }
 
     pub(crate) fn healthy(&self) -> PathBuf {

@@ -1,46 +1,150 @@
-//! Drivers: each turns one kind of unit into a program that the supervisor can run.
+//! Drivers: each runs one kind of unit. [`Driver`] is their contract, and `tests/agent/conformance` holds all of them to it.
+//!
+//! A new driver is a module here, and a line in [`DRIVERS`].
 
+mod container;
 mod exec;
+mod host;
+mod microvm;
 mod nix;
 mod nixos;
 mod package;
+pub(crate) mod sandbox;
 mod search;
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_cache::UnpackedPackages;
-use icefield_nix::NixConfig;
-use icefield_spec::{StorePath, Unit};
+use icefield_plan::ReplicaId;
+use icefield_spec::{Name, Run, StorePath, Unit};
 
-use exec::ExecDriver;
-use nix::NixDriver;
-use nixos::NixosDriver;
-use package::PackageDriver;
+pub(crate) use container::network_hook;
+pub(crate) use host::DriverHost;
+pub use host::GuestConfig;
 pub(crate) use search::{NoProgram, find_program};
 
-use crate::closures::closure_of;
-use crate::shim::ProgramOrder;
+use self::sandbox::SandboxOrder;
+use crate::accounts::Account;
+use crate::core::Incarnation;
+use crate::data::{Home, ReplicaHome};
+use crate::shim::{self, ExecError, ProgramOrder, RunOrder};
 
-/// Prepares the programs for one kind of unit.
-pub(crate) trait Driver: Send + Sync {
-    /// Returns the kind: see [`icefield_spec::Run::kind`].
-    fn kind(&self) -> &'static str;
+/// All drivers, in the order in which an agent reports them.
+const DRIVERS: &[&dyn Driver] = &[
+    &exec::ExecDriver,
+    &package::PackageDriver,
+    &nix::NixDriver,
+    &nixos::NixosDriver,
+    &container::ContainerDriver,
+    &microvm::MICROVM_QEMU,
+    &microvm::MICROVM_FIRECRACKER,
+    &microvm::CONTAINER_QEMU,
+    &microvm::CONTAINER_FIRECRACKER,
+];
 
-    /// Returns the program that a replica runs.
-    fn order(&self, launch: &Launch<'_>) -> Result<ProgramOrder, NotStarted>;
+/// The contract between the agent and the code for one kind of unit.
+///
+/// | step | method | process |
+/// |---|---|---|
+/// | prepare | [`prepare`](Self::prepare) once for a unit, [`order`](Self::order) for each run | the agent |
+/// | start | [`start`](Self::start) | a child of the replica's supervisor |
+/// | stop | a signal to that child; after the grace period, all of its descendants are killed | the supervisor |
+/// | observe | the child's output is the log, and its end is that of the run | the supervisor |
+/// | exec | [`exec`](Self::exec), also for health checks and copies | a process of its own |
+/// | usage | the replica's control groups, else the descendants of the supervisor | the agent |
+/// | adopt | the supervisor's lock and the records in the replica's folder | the next agent |
+/// | clean up | [`clean_up`](Self::clean_up) after a run, [`tidy`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
+///
+/// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.
+/// Where systemd runs a replica, it takes the place of the supervisor.
+pub(crate) trait Driver: Sync {
+    /// Returns the name: see [`Run::driver`].
+    fn name(&self) -> &'static str;
+
+    /// True if the machine has what the driver needs: see [`Run::needs_of_driver`].
+    fn is_available(&self, _host: &DriverHost) -> bool {
+        true
+    }
+
+    /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures
+    /// are there. It blocks, is never called twice at once, and must be quick if the work has been done.
+    fn prepare(&self, _host: &DriverHost, _unit: &Unit, _system: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns the machine's user for a replica, given the one that the service has.
+    fn account(&self, _host: &DriverHost, _unit: &Unit, own: Option<Account>) -> Option<Account> {
+        own
+    }
+
+    /// Returns everything that [`Self::start`] needs for one run.
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted>;
+
+    /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
+    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+        Err(shim::become_program(order, home, supervisor))
+    }
+
+    /// Does a task in the surroundings of a running replica, with the streams of this process. Returns the exit status.
+    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+        shim::do_as_replica(order, home, task)
+    }
+
+    /// Removes what a run has left besides processes, however it has ended. It blocks, and may be called again.
+    fn clean_up(&self, _order: &RunOrder, _home: &ReplicaHome) {}
+
+    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and is never called beside that.
+    fn tidy(&self, _host: &DriverHost) {}
+
+    /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
+    fn shut_down(&self, _home: &Home) {}
 }
 
 /// The properties of a replica that a driver needs.
 #[derive(Debug)]
 pub(crate) struct Launch<'a> {
+    pub(crate) cluster: &'a Name,
+    pub(crate) id: &'a ReplicaId,
+    /// The number of the run.
+    pub(crate) run: u64,
+    pub(crate) incarnation: &'a Incarnation,
     pub(crate) unit: &'a Unit,
     /// The system of its node, such as `x86_64-linux`.
     pub(crate) system: &'a str,
     /// Its variables: those from Icefield and those of its unit.
-    pub(crate) variables: BTreeMap<String, String>,
-    /// Its own folder.
-    pub(crate) work: &'a Path,
+    pub(crate) variables: &'a BTreeMap<String, String>,
+    pub(crate) account: Option<&'a Account>,
+    pub(crate) home: &'a ReplicaHome,
+    /// The folders on the node with its volumes, its files, and the endpoints of the services that it uses.
+    pub(crate) volumes: &'a Path,
+    pub(crate) files: &'a Path,
+    pub(crate) endpoints: &'a Path,
+}
+
+/// A driver's part of the order for a run.
+#[derive(Debug)]
+pub(crate) struct DriverOrder {
+    pub(crate) program: ProgramOrder,
+    pub(crate) sandbox: Option<SandboxOrder>,
+}
+
+impl From<ProgramOrder> for DriverOrder {
+    fn from(program: ProgramOrder) -> Self {
+        Self { program, sandbox: None }
+    }
+}
+
+/// Something that is done beside a running replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Task {
+    /// Runs a program with these arguments.
+    Command(PathBuf, Vec<OsString>),
+    /// Writes an archive of a file or folder to standard output.
+    Pack(PathBuf),
+    /// Unpacks the archive on standard input at a path.
+    Unpack(PathBuf),
 }
 
 /// The reason why a replica could not be started, in words for people.
@@ -66,101 +170,56 @@ impl NotStarted {
     }
 }
 
-/// Returns the closure that a unit runs from on nodes of `system`.
+/// Returns the closure or the package that a unit runs from on nodes of `system`.
 pub(crate) fn built_closure<'a>(unit: &'a Unit, system: &str) -> Result<&'a StorePath, NotStarted> {
-    closure_of(unit, system)
-        .ok_or_else(|| NotStarted::for_good(format!("it was not built for {system}; `icefield apply FILE` builds it")))
+    unit.run.path_on(system).ok_or_else(|| not_built(system))
 }
 
-/// The drivers of an agent.
-pub(crate) struct Drivers(Vec<Box<dyn Driver>>);
+fn not_built(system: &str) -> NotStarted {
+    NotStarted::for_good(format!("it was not built for {system}; `icefield apply FILE` builds it"))
+}
+
+/// Returns the driver of a run. Programs without a sandbox are all started and entered in the same way.
+pub(crate) fn driver_of(order: &RunOrder) -> &'static dyn Driver {
+    let name = order.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
+    DRIVERS.iter().copied().find(|driver| Some(driver.name()) == name).unwrap_or(&exec::ExecDriver)
+}
+
+/// Calls [`Driver::shut_down`] of all drivers.
+pub(crate) fn shut_down_drivers(home: &Home) {
+    DRIVERS.iter().for_each(|driver| driver.shut_down(home));
+}
+
+/// The drivers that work on a machine.
+pub(crate) struct Drivers {
+    pub(crate) host: DriverHost,
+    available: Vec<&'static dyn Driver>,
+}
 
 impl Drivers {
-    /// Creates the drivers that work here. The one for Nix needs the Nix program. The one for NixOS modules also needs a systemd
-    /// that runs services.
-    pub(crate) fn new(
-        base_env: BTreeMap<String, String>,
-        exec_dir: Option<PathBuf>,
-        packages: UnpackedPackages,
-        nix: &NixConfig,
-        has_systemd: bool,
-    ) -> Self {
-        let path = base_env.get("PATH").map_or("", String::as_str);
-        let program = nix.program.to_string_lossy();
-        let mut drivers: Vec<Box<dyn Driver>> = Vec::new();
-        if find_program(&program, path, Path::new("/")).is_ok() {
-            let store = nix.clone();
-            drivers.push(Box::new(NixDriver::new(base_env.clone(), move |path| store.physical(path))));
-            if has_systemd {
-                let store = nix.clone();
-                drivers.push(Box::new(NixosDriver::new(base_env.clone(), move |path| store.physical(path))));
-            }
-        }
-        drivers.insert(0, Box::new(PackageDriver::new(base_env.clone(), packages)));
-        drivers.insert(0, Box::new(ExecDriver::new(base_env, exec_dir)));
-        Self(drivers)
+    pub(crate) fn new(host: DriverHost) -> Self {
+        let available = DRIVERS.iter().copied().filter(|driver| driver.is_available(&host)).collect();
+        Self { host, available }
     }
 
-    pub(crate) fn kinds(&self) -> Vec<String> {
-        self.0.iter().map(|driver| driver.kind().to_owned()).collect()
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.available.iter().map(|driver| driver.name().to_owned()).collect()
     }
 
-    /// Returns the program that a replica runs, from the driver for its kind of unit.
-    pub(crate) fn order(&self, launch: &Launch<'_>) -> Result<ProgramOrder, NotStarted> {
-        let kind = launch.unit.run.kind();
-        match self.0.iter().find(|driver| driver.kind() == kind) {
-            Some(driver) => driver.order(launch),
-            None if kind == "nixos" => Err(NotStarted::for_good(
-                "this agent runs no services of NixOS modules: it needs Nix, and a systemd that it is told of (--systemd system)",
-            )),
-            None => {
-                let has = self.kinds().join(", ");
-                Err(NotStarted::for_good(format!("this agent has no {kind} driver; it has: {has}")))
-            }
-        }
+    /// Returns the driver for a unit, or says what the machine needs for it.
+    pub(crate) fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, NotStarted> {
+        let name = unit.run.driver();
+        self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
+            let needs = Run::needs_of_driver(name).unwrap_or("a newer version");
+            NotStarted::for_good(format!("this agent has no {name} driver; for that it needs {needs}"))
+        })
+    }
+
+    /// Calls [`Driver::tidy`] of the available drivers.
+    pub(crate) fn tidy(&self) {
+        self.available.iter().for_each(|driver| driver.tidy(&self.host));
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use icefield_spec::{Bytes, Cpu, Run};
-
-    use super::*;
-
-    fn unit(run: Run) -> Unit {
-        Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20))
-    }
-
-    fn order(run: Run) -> Result<ProgramOrder, NotStarted> {
-        let base = BTreeMap::from([("PATH".to_owned(), "/bin:/usr/bin".to_owned())]);
-        let variables = BTreeMap::from([("PORT_HTTP".to_owned(), "8080".to_owned())]);
-        let unit = unit(run);
-        let nix = NixConfig { program: "/nowhere/nix".into(), store: None };
-        let launch = Launch { unit: &unit, system: "x86_64-linux", variables, work: Path::new("/w") };
-        Drivers::new(base, None, UnpackedPackages::new("/p"), &nix, false).order(&launch)
-    }
-
-    fn exec(command: &[&str]) -> Run {
-        Run::Exec { command: command.iter().map(|word| (*word).to_owned()).collect() }
-    }
-
-    #[test]
-    fn a_command_is_expanded_and_found() {
-        let order = order(exec(&["sh", "-c", "echo ${PORT_HTTP} $$x"])).unwrap();
-        assert!(order.program.ends_with("sh") && order.program.is_absolute(), "{:?}", order.program);
-        assert_eq!(order.arguments, ["sh", "-c", "echo 8080 $x"]);
-        assert_eq!(order.folder, Path::new("/w"));
-        let environment: Vec<&str> = order.environment.keys().map(String::as_str).collect();
-        assert_eq!(environment, ["PATH", "PORT_HTTP"]);
-    }
-
-    #[test]
-    fn what_cannot_run_is_said() {
-        let missing = order(exec(&["python4"])).unwrap_err();
-        assert_eq!(missing, NotStarted::for_now("python4: no such program in PATH (/bin:/usr/bin)"));
-        let reference = order(exec(&["sh", "$NOPE"])).unwrap_err();
-        assert_eq!(reference, NotStarted::for_good("its command: unknown variable $NOPE"));
-        let machine = order(Run::Microvm { modules: Vec::new() }).unwrap_err();
-        assert_eq!(machine, NotStarted::for_good("this agent has no microvm driver; it has: exec, package"));
-    }
-}
+mod tests;

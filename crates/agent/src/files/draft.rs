@@ -4,7 +4,7 @@ use std::path::Path;
 use icefield_api::SecretValue;
 use icefield_plan::Endpoint;
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
-use icefield_spec::{FileContent, Name, ReplicaContext, Revision, ServiceName, ServiceRef, Unit, replica_variables};
+use icefield_spec::{FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables};
 use zeroize::Zeroizing;
 
 use super::{FileError, RenderedFile};
@@ -38,12 +38,13 @@ struct Template {
     at: usize,
 }
 
-/// Collects everything that the files of a replica are made from.
+/// Collects everything that the files of a replica are made from. They are to be in `folder` on the node.
 ///
 /// # Errors
 /// Something is missing. The message names it, but reveals no content of the files.
-pub(crate) fn draft(unit: &Unit, context: &ReplicaContext<'_>, data: &FileData<'_>) -> Result<Drafts, NotStarted> {
+pub(crate) fn draft(unit: &Unit, context: &ReplicaContext<'_>, folder: &Path, data: &FileData<'_>) -> Result<Drafts, NotStarted> {
     let variables = replica_variables(unit, context).map_err(NotStarted::for_good)?;
+    let is_container = matches!(unit.run, Run::Container(_));
     let mut files = Vec::new();
     let mut templates = Vec::new();
     for (path, file) in &unit.files {
@@ -59,9 +60,11 @@ pub(crate) fn draft(unit: &Unit, context: &ReplicaContext<'_>, data: &FileData<'
             }
         };
         files.push(RenderedFile {
-            path: Path::new(context.files).join(path),
+            path: folder.join(path.trim_start_matches('/')),
             content: Zeroizing::new(content),
-            mode: file.mode.bits(),
+            // Only the container sees the file, and which of its users needs it is not known here.
+            mode: if is_container && file.mode == FileMode::SECRET { 0o444 } else { file.mode.bits() },
+            is_mounted: is_container,
             reload: file.reload,
         });
     }
@@ -195,7 +198,7 @@ mod tests {
         };
         let secrets = BTreeMap::from([(name("key"), SecretValue::from(secret.to_vec()))]);
         let data = FileData { secrets: &secrets, endpoints: BTreeMap::from([(name("api"), vec![peer])]) };
-        let drafts = draft(unit, &context, &data).map_err(|error| error.message)?;
+        let drafts = draft(unit, &context, context.files.as_ref(), &data).map_err(|error| error.message)?;
         let files = drafts.finish(|data, templates| {
             let render = |(at, text): (usize, &&str)| {
                 template::render(text, data).map(Zeroizing::new).map_err(|error| (at, error))

@@ -14,6 +14,8 @@ pub(crate) struct RenderedFile {
     pub(crate) path: PathBuf,
     pub(crate) content: Zeroizing<Vec<u8>>,
     pub(crate) mode: u32,
+    /// True if the file is mounted into a container, which would not see another file at the same path.
+    pub(crate) is_mounted: bool,
     pub(crate) reload: Option<Reload>,
 }
 
@@ -27,12 +29,25 @@ impl RenderedFile {
         read.is_err() || *found != *self.content
     }
 
-    /// Writes the file for those with `access`. A reader sees the previous file or this one, never a part.
+    /// Writes the file for those with `access`. A reader sees the previous file or this one, never a part, unless the file is
+    /// mounted.
     pub(crate) fn write(&self, access: Access) -> Result<(), FileError> {
         self.replace(access).map_err(|source| FileError::Write { path: self.path.clone(), source })
     }
 
+    fn overwrite(&self) -> io::Result<()> {
+        // An agent that is not root needs the permission, too.
+        fs::set_permissions(&self.path, Permissions::from_mode(self.mode | 0o200))?;
+        let mut file = OpenOptions::new().write(true).open(&self.path)?;
+        file.write_all(&self.content)?;
+        file.set_len(self.content.len() as u64)?;
+        file.set_permissions(Permissions::from_mode(self.mode))
+    }
+
     fn replace(&self, access: Access) -> io::Result<()> {
+        if self.is_mounted && self.path.exists() {
+            return self.overwrite();
+        }
         let above = self.path.ancestors().skip(1).take_while(|folder| !folder.exists());
         let missing: Vec<&Path> = above.collect();
         missing.into_iter().rev().try_for_each(|folder| access.ensure_listable(folder))?;

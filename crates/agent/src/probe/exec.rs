@@ -18,21 +18,26 @@ const OUTPUT: usize = 512;
 const CLEANUP: Duration = Duration::from_secs(5);
 
 /// Runs `command` in the replica's environment, through `shim`. Status 0 means healthy. After `timeout`, the shim kills the command
-/// and everything it has started.
+/// and everything it has started. `enter` runs a program in the replica's sandbox, if it has one.
 pub(super) async fn run(
     command: &[String],
     program: &ProgramOrder,
-    shim: &[OsString],
+    (shim, enter): (&[OsString], Option<&[OsString]>),
     timeout: Duration,
 ) -> Result<(), CheckFailure> {
     let lookup = |name: &str| program.environment.get(name).cloned();
     let arguments = expand_all(command, &lookup)?;
     let (name, rest) = arguments.split_first().ok_or(CheckFailure::NoCommand)?;
     let path = program.environment.get("PATH").map_or("", String::as_str);
-    let found = find_program(name, path, &program.folder)?.into_os_string();
+    let found = match enter {
+        Some(enter) => [enter, &[name.into()]].concat(),
+        None => vec![find_program(name, path, &program.folder)?.into_os_string()],
+    };
     let limit = timeout.as_millis().to_string().into();
-    let words: Vec<OsString> = shim.iter().cloned().chain([limit, found]).chain(rest.iter().map(Into::into)).collect();
-    let variables = program.environment.iter().map(|(name, value)| (format!("{HELD_BACK}{name}"), value));
+    let words: Vec<OsString> = shim.iter().cloned().chain([limit]).chain(found).chain(rest.iter().map(Into::into)).collect();
+    // A sandbox has its variables already. Outside of it, they would reach programs with the agent's privileges.
+    let variables = program.environment.iter().filter(|_| enter.is_none());
+    let variables = variables.map(|(name, value)| (format!("{HELD_BACK}{name}"), value));
     let not_run = |source| CheckFailure::NotRun { program: name.clone(), source };
     let begun = Instant::now();
     // It is not killed with this task: if the agent ends, the shim still has to kill what the command has started.

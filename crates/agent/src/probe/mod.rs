@@ -30,6 +30,8 @@ pub(crate) struct CheckedReplica {
     /// The command through which a check runs as a part of the replica. The time limit in milliseconds and the check's own command
     /// follow.
     pub(crate) shim: Vec<OsString>,
+    /// The command that runs a program in the replica's sandbox, if it has one.
+    pub(crate) enter: Option<Vec<OsString>>,
     /// A PEM file with the authorities that this node trusts.
     pub(crate) authorities: Arc<Path>,
 }
@@ -58,12 +60,16 @@ async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFai
         }
         Probe::Tcp { port } => {
             let target = Target::new(incarnation, port).await?;
-            timeout(limit, target.connect()).await.map_err(too_late)?.map(drop)
+            let connection = timeout(limit, target.connect()).await.map_err(too_late)??;
+            match &replica.order.sandbox {
+                Some(sandbox) if sandbox.forwards_ports => target.check_forwarded(&connection).await,
+                _ => Ok(()),
+            }
         }
         Probe::Exec { command } => {
             let mut program = replica.order.program.clone();
             program.environment.extend(replica.secrets.iter().cloned());
-            exec::run(command, &program, &replica.shim, limit).await
+            exec::run(command, &program, (&replica.shim, replica.enter.as_deref()), limit).await
         }
     }
 }

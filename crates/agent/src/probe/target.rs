@@ -40,6 +40,18 @@ impl Target {
         let connected = TcpStream::connect(&self.addresses[..]).await;
         connected.map_err(|source| CheckFailure::Connect { target: self.clone(), source })
     }
+
+    /// Checks a connection that a forwarder has accepted. That closes it again if nothing listens behind it.
+    pub(super) async fn check_forwarded(&self, connection: &TcpStream) -> Result<(), CheckFailure> {
+        /// The time that a forwarder may take to be refused.
+        const REFUSAL: std::time::Duration = std::time::Duration::from_millis(200);
+        match tokio::time::timeout(REFUSAL, connection.peek(&mut [0])).await {
+            Ok(Ok(0) | Err(_)) => {
+                Err(CheckFailure::Connect { target: self.clone(), source: std::io::ErrorKind::ConnectionRefused.into() })
+            }
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
+    }
 }
 
 impl From<SocketAddr> for Target {

@@ -49,6 +49,16 @@ pub(crate) fn signal_descendants(signals: &[Signal]) {
     }
 }
 
+/// Sends `signals`, one after the other, to every descendant of `ancestor`, which must be a child of the calling process.
+pub(crate) fn signal_descendants_of(ancestor: Pid, signals: &[Signal]) {
+    let descendants = descendants(ancestor.as_raw_nonzero().get().unsigned_abs(), table::all());
+    for signal in signals {
+        for pid in descendants.iter().filter_map(|entry| number(entry.pid)) {
+            let _ = kill_process(pid, *signal);
+        }
+    }
+}
+
 /// Returns the name of the oldest child of the calling process that still runs.
 pub(crate) fn first_descendant() -> Option<String> {
     let own = std::process::id();

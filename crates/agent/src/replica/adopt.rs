@@ -10,6 +10,7 @@ use super::watch::RunWatch;
 use crate::cgroup::Leftovers;
 use crate::core::InitialState;
 use crate::data::{ReplicaHome, record};
+use crate::driver::sandbox::Progress;
 use crate::process::{Process, lock_holder};
 use crate::shim::{ProcessRecord, RunOrder};
 use crate::systemd;
@@ -74,6 +75,12 @@ fn running(id: &ReplicaId, home: &ReplicaHome, order: &RunOrder, record: Process
     // unnoticed.
     if supervisor(id, home) != Some(shim) {
         return None;
+    }
+    // A job counts as begun from the start of its supervisor.
+    if order.sandbox.is_some() && !order.once && !Progress::is_ready(home) {
+        let RunOrder { incarnation, stop_grace: grace, drain, restarts, failures, .. } = order.clone();
+        let found = InitialState::Starting { incarnation, grace, drain, restarts, failures };
+        return Some(Adopted { found, order: Some(order.clone()), running: Some((record.process, watch)) });
     }
     let found = InitialState::Running {
         incarnation: order.incarnation.clone(),

@@ -8,6 +8,7 @@ use crate::AgentError;
 use crate::cgroup::{Groups, Leftovers};
 use crate::data::record::{self, Durability};
 use crate::data::{Home, ReplicaHome};
+use crate::driver::shut_down_drivers;
 use crate::process::{Process, RunLock, kill_session, lock_holder, signal_group};
 use crate::secrets::private;
 use crate::shim::{ExitRecord, Outcome, ProcessRecord, RunOrder};
@@ -44,6 +45,7 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
         });
         if left.is_empty() {
             private::clear(&Home::new(data));
+            shut_down_drivers(&Home::new(data));
             return Ok(killed);
         }
         if Instant::now() > deadline {

@@ -3,10 +3,12 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
-use icefield_spec::{ReplicaContext, Run, ServiceName, ServiceRef, Unit, replica_variables};
+use icefield_spec::{Bytes, Run, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
+use super::paths::ReplicaPaths;
 use super::ports::first_port_in_use;
 use super::{past_attempts, port_theft};
 use crate::LogLimits;
@@ -16,13 +18,17 @@ use crate::core::{Incarnation, drain};
 use crate::data::access::{self, Access};
 use crate::data::record::{self, Durability};
 use crate::data::{Home, ReplicaHome, volume_lock};
-use crate::driver::{Drivers, Launch, NotStarted};
+use crate::driver::sandbox::SandboxOrder;
+use crate::driver::{DriverOrder, Drivers, Launch, NotStarted};
 use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
 use crate::secrets::{SecretStore, SecretTexts, private, secret_variables, write_environment};
 use crate::shim::{HELD_BACK, ProgramOrder, RunOrder, Surroundings, extend_deadline, record_time};
 use crate::systemd::{Systemd, SystemdError, UnitOrder, UnitReplica};
 use crate::time::{Uptime, since_1970};
 use crate::volumes::folders;
+
+/// The request to end that the monitor of a container or a virtual machine gets.
+const TO_MONITOR: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
 
 /// The properties that distinguish one run of a replica from its others.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +46,7 @@ pub(crate) struct RunParameters {
 /// Prepares runs: it writes everything that a supervisor needs into the replica's folder.
 pub(crate) struct Launcher {
     pub(crate) home: Home,
-    pub(crate) drivers: Drivers,
+    pub(crate) drivers: Arc<Drivers>,
     pub(crate) groups: Groups,
     pub(crate) accounts: Accounts,
     pub(crate) log: LogLimits,
@@ -66,21 +72,30 @@ impl Launcher {
         if let Some(other) = self.home.former_owner(id) {
             return Err(NotStarted::for_now(format!("{other} still uses its folder, until it has been restarted")));
         }
+        let driver = self.drivers.of(unit)?;
         let paths = ReplicaPaths::of(&self.home, id, unit, &incarnation);
         let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
         let variables = variables.map_err(NotStarted::for_good)?;
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
-        let namespace = incarnation.volumes.as_ref();
-        let volumes = self.home.volumes_used(id, unit.once, &incarnation);
-        let account = self.accounts.of(&id.service, unit, namespace, &home.work(), &home.names())?;
-        // The units of NixOS modules run as one of the machine's users, or as one that systemd creates when they start.
-        let owner =
-            account.as_ref().filter(|account| !matches!(unit.run, Run::Nixos { .. }) || account.names.is_none());
-        let access = Access::of(owner);
-        folders::create(&self.home, &volumes, unit).map_err(NotStarted::for_now)?;
-        access::open_paths(&self.home, id, unit, &volumes, access).map_err(NotStarted::for_now)?;
-        let surroundings = Surroundings::new(unit, &variables, &paths.volumes, self.accounts.have_rights());
-        let program = self.program(plan, unit, &variables, account.as_ref(), &home.work())?;
+        let account = self.accounts.of(&id.service, unit, incarnation.volumes.as_ref(), &home.work(), &home.names())?;
+        let account = driver.account(&self.drivers.host, unit, account);
+        let (access, folders) = self.open_folders(id, unit, &paths.volumes, account.as_ref())?;
+        let launch = Launch {
+            cluster: &plan.cluster,
+            id,
+            run: parameters.run,
+            incarnation: &incarnation,
+            unit,
+            system: &plan.system,
+            variables: &variables,
+            account: account.as_ref(),
+            home: &home,
+            volumes: &paths.volumes,
+            files: &paths.files,
+            endpoints: &paths.endpoints,
+        };
+        let DriverOrder { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
+        let surroundings = self.surroundings(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(&incarnation.address, &incarnation.ports, &unit.ports) {
             let error = NotStarted::for_now(port_theft::reclaim(&self.home, id, port, kind));
             return Err(NotStarted { used_port: Some(port), ..error });
@@ -103,46 +118,58 @@ impl Launcher {
             replica: id.clone(),
             restarts: parameters.restarts,
             failures: parameters.failures,
-            stop: Some(unit.stop.unwrap_or_default()),
+            // The monitor of a sandbox passes the request on in the way that the unit asks for.
+            stop: Some(if sandbox.is_some() { TO_MONITOR } else { unit.stop.unwrap_or_default() }),
             stop_grace: unit.stop_grace,
             drain: drain(unit),
             memory: unit.memory,
             program,
-            folders: folders::owned(&self.home, id, &volumes, unit, owner),
+            folders,
             once: unit.once,
             // Units define their limits themselves.
-            groups: if units.is_some() { Vec::new() } else { self.create_groups(id, unit) },
+            groups: if units.is_some() { Vec::new() } else { self.create_groups(id, unit, sandbox.as_ref()) },
+            sandbox,
             units,
-            mounts: folders::mounts(&volumes, unit),
-            lock: unit.is_tied().then(|| volume_lock(&volumes)),
+            mounts: folders::mounts(&paths.volumes, unit),
+            lock: unit.is_tied().then(|| volume_lock(&paths.volumes)),
             secret,
             log: self.log,
             fence: unit.is_singleton().then_some(parameters.deadline),
             account,
-            surroundings: surroundings.map_err(NotStarted::for_good)?,
+            surroundings,
             incarnation,
         };
         self.write(&order, unit, (files, secret_values.as_ref()), access)?;
         Ok(order)
     }
 
-    /// Returns the program that a replica runs, with its complete environment except for secrets.
-    fn program(
+    /// Creates the folders of a replica. Returns the access to its files, and the folders that must belong to its user.
+    fn open_folders(
         &self,
-        plan: &NodePlan,
+        id: &ReplicaId,
         unit: &Unit,
-        variables: &BTreeMap<String, String>,
+        volumes: &Path,
         account: Option<&Account>,
-        work: &Path,
-    ) -> Result<ProgramOrder, NotStarted> {
-        let launch = Launch { unit, system: &plan.system, variables: variables.clone(), work };
-        let mut program = self.drivers.order(&launch)?;
-        for (variable, value) in account.into_iter().flat_map(Account::variables) {
-            if !variables.contains_key(&variable) {
+    ) -> Result<(Access, Vec<PathBuf>), NotStarted> {
+        // The units of NixOS modules run as one of the machine's users, or as one that systemd creates when they start.
+        let owner = account.filter(|account| !matches!(unit.run, Run::Nixos { .. }) || account.names.is_none());
+        let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
+        folders::create(&self.home, volumes, unit).map_err(NotStarted::for_now)?;
+        access::open_paths(&self.home, id, unit, volumes, access).map_err(NotStarted::for_now)?;
+        Ok((access, folders::owned(&self.home, id, volumes, unit, owner)))
+    }
+
+    /// Returns the surroundings of a program on the node, and gives it the variables of its user. A sandbox provides both itself.
+    fn surroundings(&self, launch: &Launch<'_>, program: &mut ProgramOrder) -> Result<Surroundings, NotStarted> {
+        if launch.unit.run.is_sandboxed() {
+            return Ok(Surroundings::default());
+        }
+        for (variable, value) in launch.account.into_iter().flat_map(Account::variables) {
+            if !launch.variables.contains_key(&variable) {
                 program.environment.insert(variable, value);
             }
         }
-        Ok(program)
+        Surroundings::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights()).map_err(NotStarted::for_good)
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
@@ -152,8 +179,9 @@ impl Launcher {
     }
 
     /// Creates the control groups of a replica. If that fails, the replica runs without limits.
-    fn create_groups(&self, id: &ReplicaId, unit: &Unit) -> Vec<PathBuf> {
-        let groups = self.groups.create(&id.file_name(), unit.cpu, unit.memory);
+    fn create_groups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxOrder>) -> Vec<PathBuf> {
+        let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
+        let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
         groups.unwrap_or_else(|error| {
             tracing::warn!(replica = %id, %error, "its limits are not enforced");
             Vec::new()
@@ -214,7 +242,7 @@ impl Launcher {
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };
-        files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &data)
+        files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)
     }
 
     /// Writes the files of a replica that does not run, and deletes all others that it had.
@@ -264,60 +292,13 @@ fn planned<'a>(plan: &'a NodePlan, id: &ReplicaId) -> Result<(&'a PlannedReplica
     Ok((replica, &unit.unit))
 }
 
-/// The folders whose paths a replica gets.
-struct ReplicaPaths {
-    endpoints: PathBuf,
-    package: Option<PathBuf>,
-    volumes: PathBuf,
-    files: PathBuf,
-}
-
-impl ReplicaPaths {
-    fn of(home: &Home, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
-        let files = match files::contain_secrets(unit) {
-            true => home.private_of(id).join("files"),
-            false => home.replica(id).files(),
-        };
-        let volumes = home.volumes_used(id, unit.once, incarnation);
-        let package = match &unit.run {
-            Run::Package { package, .. } => package.stored().map(|path| home.packages().path(path.base_name())),
-            _ => None,
-        };
-        Self { endpoints: home.endpoints_for(&id.service), package, volumes, files }
-    }
-
-    fn context<'a>(
-        &'a self,
-        plan: &'a NodePlan,
-        id: &'a ReplicaId,
-        uses: &'a BTreeMap<ServiceRef, ServiceName>,
-        incarnation: &'a Incarnation,
-    ) -> ReplicaContext<'a> {
-        ReplicaContext {
-            cluster: &plan.cluster,
-            service: &id.service,
-            uses,
-            index: id.index,
-            node: &plan.node,
-            address: &incarnation.address,
-            revision: &incarnation.revision,
-            ports: &incarnation.ports,
-            endpoints: self.endpoints.to_str().unwrap_or_default(),
-            package: self.package.as_deref().and_then(Path::to_str),
-            volumes: self.volumes.to_str().unwrap_or_default(),
-            files: self.files.to_str().unwrap_or_default(),
-            credentials: None,
-        }
-    }
-}
-
 /// Writes the order of a run, and deletes the records of the previous run.
 fn write_order(home: &ReplicaHome, order: &RunOrder) -> Result<(), NotStarted> {
     let work = home.work();
     // Records contain environments, and those may contain secrets.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
     created.map_err(|error| NotStarted::for_now(format!("cannot make {}: {error}", work.display())))?;
-    for record in [home.process(), home.stop(), home.exit(), home.start_error(), home.healthy(), home.fence()] {
+    for record in [home.process(), home.stop(), home.exit(), home.start_error(), home.healthy(), home.fence(), home.ready(), home.outcome()] {
         record::delete(&record).map_err(NotStarted::for_now)?;
     }
     // A job must not run again because the machine lost the record of it.

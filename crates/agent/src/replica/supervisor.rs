@@ -11,6 +11,7 @@ use super::watch::RunWatch;
 use crate::cgroup::Leftovers;
 use crate::data::{ReplicaHome, record};
 use crate::driver::NotStarted;
+use crate::driver::sandbox::Progress;
 use crate::process::{Process, kill_session};
 use crate::shim::{ExitRecord, Outcome, ProcessRecord, RunOrder, STARTED};
 use crate::systemd::{self, UnitOrder};
@@ -30,8 +31,30 @@ pub(crate) async fn launch(
 ) -> Result<(Process, RunWatch), NotStarted> {
     match &order.units {
         Some(units) => systemd::launch(home, order, units, before).await,
-        None => launch_supervisor(home, order.run, shim).await,
+        None => {
+            let (process, watch) = launch_supervisor(home, order.run, shim).await?;
+            await_ready(home, order, process, watch).await
+        }
     }
+}
+
+/// Waits until the container of a run has started, or its virtual machine has booted. The monitor limits that time.
+pub(crate) async fn await_ready(
+    home: &ReplicaHome,
+    order: &RunOrder,
+    process: Process,
+    mut watch: RunWatch,
+) -> Result<(Process, RunWatch), NotStarted> {
+    let started = tokio::time::Instant::now();
+    let is_waiting = || order.sandbox.is_some() && !Progress::is_ready(home);
+    while is_waiting() {
+        // A slow start costs few looks, and a fast one is noticed quickly.
+        let pause = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
+        if tokio::time::timeout(pause, watch.ended()).await.is_ok() && is_waiting() {
+            return Err(NotStarted::for_now(await_end(home, order, &process, &mut watch).await.0));
+        }
+    }
+    Ok((process, watch))
 }
 
 async fn launch_supervisor(home: &ReplicaHome, run: u64, shim: &[OsString]) -> Result<(Process, RunWatch), NotStarted> {

@@ -7,4 +7,4 @@ mod variables;
 
 pub(crate) use fetch::SecretFetcher;
 pub(crate) use store::SecretStore;
-pub(crate) use variables::{SecretTexts, secret_variables, write_environment};
+pub(crate) use variables::{SecretTexts, environment_text, secret_variables, write_environment};

@@ -10,7 +10,7 @@ use rustix::process::geteuid;
 use crate::data::{Home, access};
 
 /// The usual places of file systems in memory.
-const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
+pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
 
 /// The types that `statfs` reports for file systems that keep nothing on disk: tmpfs and ramfs.
 const TMPFS: u64 = 0x0102_1994;
@@ -137,7 +137,7 @@ fn is_ours(folder: &Path) -> bool {
     found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o066 == 0)
 }
 
-fn is_in_memory(path: &Path) -> bool {
+pub(crate) fn is_in_memory(path: &Path) -> bool {
     statfs(path).is_ok_and(|found| matches!(u64::try_from(found.f_type), Ok(TMPFS | RAMFS)))
 }
 

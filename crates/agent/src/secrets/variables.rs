@@ -45,12 +45,19 @@ pub(crate) struct NotText(Name);
 
 /// Writes variables to an environment file for systemd, with `prefix` before their names.
 pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTexts) -> io::Result<()> {
+    let text = environment_text(prefix, variables.iter().map(|(name, value)| (name, value.0.as_str())));
+    let mut file = fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())
+}
+
+/// Returns variables as the text of an environment file, which systemd and shells read alike.
+pub(crate) fn environment_text<'a>(prefix: &str, variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     for (name, value) in variables {
         text.push_str(prefix);
         text.push_str(name);
         text.push_str("=\"");
-        for character in value.0.chars() {
+        for character in value.chars() {
             if matches!(character, '"' | '\\' | '$' | '`') {
                 text.push('\\');
             }
@@ -58,8 +65,7 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTex
         }
         text.push_str("\"\n");
     }
-    let mut file = fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())
+    text
 }
 
 /// A secret text. It can be serialised, but not printed.

@@ -46,6 +46,10 @@ impl RunningReplica {
     /// Returns the variables of a program that runs beside the replica. Those with secrets come from its process, because no file
     /// has them.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
+        // A sandbox has its variables already.
+        if self.order.sandbox.is_some() {
+            return Vec::new();
+        }
         let secret = self.order.secret.as_ref().map(|secret| self.process.variables(&secret.names)).unwrap_or_default();
         let plain = self.order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone()));
         plain.chain(secret).collect()

@@ -66,7 +66,7 @@ fn wait(child: &Child, deadline: Instant) -> io::Result<()> {
 }
 
 /// Prints the reason why a program was not executed, and returns the exit status for that.
-pub(super) fn fail(error: &dyn std::fmt::Display) -> i32 {
+pub(crate) fn fail(error: &dyn std::fmt::Display) -> i32 {
     let _ = writeln!(io::stderr(), "{error}");
     NOT_EXECUTED
 }

@@ -16,6 +16,10 @@ pub(super) fn run(folder: &Path, limit: &str, program: &Path, arguments: &[OsStr
     let Some(deadline) = deadline(limit) else { return FAILED };
     let home = ReplicaHome::new(folder);
     let joined = order(&home).and_then(|order| {
+        // `program` is the shim again, which enters the sandbox. This process stays outside to end it.
+        if order.sandbox.is_some() {
+            return Ok(());
+        }
         if order.units.is_some() {
             join_unit(&home);
         }

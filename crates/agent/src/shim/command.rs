@@ -1,5 +1,4 @@
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -8,20 +7,32 @@ use std::process::Command;
 use super::exec::join_groups;
 use super::exec_error::ExecError;
 use super::surroundings::take_on;
-use super::{HELD_BACK, NOT_EXECUTED, ProcessRecord, RunOrder};
+use super::{HELD_BACK, ProcessRecord, RunOrder, fail, pack, unpack};
 use crate::data::{ReplicaHome, record};
+use crate::driver::{Task, driver_of};
 
-/// Becomes another program of the replica in `folder`, with the same user and surroundings. It keeps the streams of this process, and
-/// its working folder if the service declares none. It also keeps the environment, in which the program's own variables have the prefix [`HELD_BACK`]. Only
-/// returns if it fails.
-pub(super) fn run(folder: &Path, program: &Path, arguments: &[OsString]) -> i32 {
+/// Has the driver do a task beside the replica in `folder`, and returns the exit status.
+pub(super) fn run(folder: &Path, task: &Task) -> i32 {
     let home = ReplicaHome::new(folder);
-    let error = match order(&home) {
-        Ok(order) => become_program(&order, &home, program, arguments),
-        Err(error) => error,
-    };
-    let _ = writeln!(io::stderr(), "{error}");
-    NOT_EXECUTED
+    order(&home).map_or_else(|error| fail(&error), |order| driver_of(&order).exec(&order, &home, task))
+}
+
+/// Does a task with the user and the surroundings of a replica that has no sandbox.
+///
+/// A command keeps the streams of this process, and its working folder if the service declares none. It also keeps the environment,
+/// in which the program's own variables have the prefix [`HELD_BACK`]. This only returns from a command that cannot be executed.
+pub(crate) fn do_as_replica(order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+    if let Err(error) = become_part(order, home) {
+        return fail(&error);
+    }
+    match task {
+        Task::Command(program, arguments) => {
+            let source = Command::new(program).args(arguments).env_clear().envs(variables()).exec();
+            fail(&ExecError::Execute { name: String::new(), file: program.clone(), source, user: order.user_suffix() })
+        }
+        Task::Pack(path) => pack(path),
+        Task::Unpack(path) => unpack(path),
+    }
 }
 
 /// Reads the replica's order, with the user that its health checks run as. Units of NixOS modules may define another user.
@@ -35,17 +46,8 @@ pub(crate) fn order(home: &ReplicaHome) -> Result<RunOrder, ExecError> {
     Ok(order)
 }
 
-/// Executes the program. Only returns if that fails.
-fn become_program(order: &RunOrder, home: &ReplicaHome, program: &Path, arguments: &[OsString]) -> ExecError {
-    if let Err(error) = become_part(order, home) {
-        return error;
-    }
-    let source = Command::new(program).args(arguments).env_clear().envs(variables()).exec();
-    ExecError::Execute { name: String::new(), file: program.to_owned(), source, user: order.user_suffix() }
-}
-
 /// Gives this process the control groups, the user and the surroundings of a replica.
-pub(super) fn become_part(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+pub(crate) fn become_part(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
     join_groups(order)?;
     take_on(order, home)?;
     order.surroundings.enter_workdir(order, home)

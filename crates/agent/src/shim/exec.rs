@@ -12,10 +12,11 @@ use zeroize::Zeroizing;
 
 use super::exec_error::ExecError;
 use super::surroundings::take_on;
-use super::{FAILED, NOT_EXECUTED, RunOrder, SecretVariables, too_long};
+use super::{FAILED, NOT_EXECUTED, RunOrder, too_long};
 use crate::data::{ReplicaHome, record};
+use crate::driver::driver_of;
 
-/// Becomes the program of the replica in `folder`. Only returns if it fails.
+/// Has the driver start the program of the replica in `folder`, and returns the exit status unless this process becomes the program.
 pub(super) fn run(folder: &Path, parent: &str) -> i32 {
     let home = ReplicaHome::new(folder);
     if setsid().is_err() || !die_with_parent(parent) {
@@ -24,7 +25,10 @@ pub(super) fn run(folder: &Path, parent: &str) -> i32 {
     // This is opened now because the replica's user may not write there. It stays empty if the program starts.
     let start_error = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(home.start_error());
     let error = match record::read::<RunOrder>(&home.run()) {
-        Ok(Some(order)) => become_program(&order, &home, parent),
+        Ok(Some(order)) => match driver_of(&order).start(&order, &home, parent) {
+            Ok(()) => return 0,
+            Err(error) => error,
+        },
         Ok(None) => ExecError::NoOrder(home.run()),
         Err(error) => error.into(),
     };
@@ -41,14 +45,14 @@ fn die_with_parent(parent: &str) -> bool {
 }
 
 /// Executes the program. Only returns if that fails.
-fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str) -> ExecError {
+pub(crate) fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str) -> ExecError {
     if let Err(error) = join_groups(order) {
         return error;
     }
     let program = &order.program;
     let name = program.arguments.first().cloned().unwrap_or_default();
-    let secret = match order.secret.as_ref().map(secret_variables).transpose() {
-        Ok(secret) => secret.unwrap_or_default(),
+    let secret = match secrets_of(order) {
+        Ok(secret) => secret,
         Err(error) => return error,
     };
     if let Err(error) = take_on(order, home) {
@@ -77,8 +81,12 @@ fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str) -> ExecErr
     ExecError::Execute { name: format!("{name}: "), file: program.program.clone(), source, user: order.user_suffix() }
 }
 
-/// Reads the secret variables, and deletes the file that contains them.
-fn secret_variables(secret: &SecretVariables) -> Result<BTreeMap<String, Zeroizing<String>>, ExecError> {
+/// The values of secret variables, by name.
+pub(crate) type SecretValues = BTreeMap<String, Zeroizing<String>>;
+
+/// Reads the secret variables of a run, and deletes the file that contains them.
+pub(crate) fn secrets_of(order: &RunOrder) -> Result<SecretValues, ExecError> {
+    let Some(secret) = &order.secret else { return Ok(SecretValues::new()) };
     let read = record::read::<BTreeMap<String, String>>(&secret.file);
     record::delete(&secret.file)?;
     let read = read.map_err(|_| ExecError::UnreadableSecrets(secret.file.clone()))?;

@@ -21,6 +21,8 @@ pub(crate) enum ExecError {
     NoSecrets,
     #[error("its supervisor has ended")]
     NoSupervisor,
+    #[error(transparent)]
+    Sandbox(io::Error),
     #[error("cannot take on its user: {source}{user}")]
     User { source: io::Error, user: String },
     #[error("cannot have {what}: {source}")]

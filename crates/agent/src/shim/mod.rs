@@ -13,6 +13,9 @@
 //! `shim session FOLDER AGENT WORDS…` supervises a command that somebody runs beside the replica ([`session`]). Its words are those
 //! of `shim command`, of `shim terminal`, which first makes a terminal its own, or of `shim pack` and `shim unpack` ([`copy`]).
 //!
+//! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
+//! the network of a container, and `shim guest` runs within a virtual machine ([`crate::guest`]).
+//!
 //! To end a replica, the agent leaves a [`StopRequest`] in the folder and sends the supervisor SIGTERM. The supervisor finds
 //! everything that the program has started, asks it to end, and kills what is left after the grace period ([`running_program`]).
 //!
@@ -40,7 +43,11 @@ mod too_long;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-pub(crate) use command::order as order_of_companion;
+pub(crate) use bounded::fail;
+pub(crate) use command::{become_part, do_as_replica, order as order_of_companion};
+pub(crate) use copy::{pack, unpack};
+pub(crate) use exec::{SecretValues, become_program, secrets_of};
+pub(crate) use exec_error::ExecError;
 pub(crate) use fence::extend_deadline;
 pub(crate) use file_view::renew_private_tmp;
 pub use log::LogLimits;
@@ -54,7 +61,10 @@ pub(crate) use order::{
 pub(crate) use privileges::kept_capabilities;
 pub(crate) use running_program::signal_number;
 pub(crate) use supervise::STARTED;
-pub(crate) use surroundings::Surroundings;
+pub(crate) use surroundings::{Surroundings, check_limit};
+
+use crate::driver::{Task, network_hook};
+use crate::guest::guest_main;
 
 /// The exit status of a process that could not become its program. Shells use the same.
 const NOT_EXECUTED: i32 = 127;
@@ -67,16 +77,19 @@ const FAILED: i32 = 70;
 pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
     let args: Vec<OsString> = args.collect();
     let words: Vec<Option<&str>> = args.iter().map(|arg| arg.to_str()).collect();
+    let task = |task: Task| command::run(&PathBuf::from(&args[1]), &task);
     match words.as_slice() {
         [Some("supervise"), _, _, ..] => supervise::run(&PathBuf::from(&args[1]), &args[2..]),
         [Some("exec"), _, Some(parent)] => exec::run(&PathBuf::from(&args[1]), parent),
-        [Some("command"), _, _, ..] => command::run(&PathBuf::from(&args[1]), &PathBuf::from(&args[2]), &args[3..]),
+        [Some("command"), _, _, ..] => task(Task::Command(PathBuf::from(&args[2]), args[3..].to_vec())),
         [Some("terminal"), _, _, ..] => match session::take_terminal() {
-            Ok(()) => command::run(&PathBuf::from(&args[1]), &PathBuf::from(&args[2]), &args[3..]),
+            Ok(()) => task(Task::Command(PathBuf::from(&args[2]), args[3..].to_vec())),
             Err(status) => status,
         },
-        [Some("pack"), _, _] => copy::pack(&PathBuf::from(&args[1]), &PathBuf::from(&args[2])),
-        [Some("unpack"), _, _] => copy::unpack(&PathBuf::from(&args[1]), &PathBuf::from(&args[2])),
+        [Some("pack"), _, _] => task(Task::Pack(PathBuf::from(&args[2]))),
+        [Some("unpack"), _, _] => task(Task::Unpack(PathBuf::from(&args[2]))),
+        [Some("hook"), _, Some(node)] => network_hook(&PathBuf::from(&args[1]), *node == "local"),
+        [Some("guest"), ..] => guest_main(&args[1..]),
         [Some("session"), _, Some(agent), _, ..] => session::run(&PathBuf::from(&args[1]), agent, &args[3..]),
         [Some("check"), _, Some(limit), _, ..] => {
             check::run(&PathBuf::from(&args[1]), limit, &PathBuf::from(&args[3]), &args[4..])

@@ -12,6 +12,7 @@ use super::{LogLimits, Surroundings};
 use crate::accounts::Account;
 use crate::core::Incarnation;
 use crate::data::Access;
+use crate::driver::sandbox::SandboxOrder;
 use crate::process::Process;
 use crate::systemd::UnitOrder;
 use crate::time::Uptime;
@@ -44,6 +45,9 @@ pub(crate) struct RunOrder {
     pub(crate) drain: Millis,
     pub(crate) memory: Bytes,
     pub(crate) program: ProgramOrder,
+    /// The container or virtual machine that the program runs in. `program` then has only its variables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sandbox: Option<SandboxOrder>,
     /// The user that its programs run as; `None` for the agent's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) account: Option<Account>,
@@ -84,7 +88,8 @@ const fn is_zero(number: &u32) -> bool {
 impl RunOrder {
     /// Returns the access to the replica's files. It matches the owner of the replica's folders.
     pub(crate) fn access(&self) -> Access {
-        Access::of(self.account.as_ref().filter(|_| !self.folders.is_empty()))
+        let owner = self.account.as_ref().filter(|_| !self.folders.is_empty());
+        if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
     }
 
     /// Returns a text that names the program's user, to end an error message with. It is empty if that is the agent's user.
@@ -182,6 +187,8 @@ pub(crate) enum Outcome {
     TookPort { port: u16, owner: String },
     /// The program could not be executed.
     NotStarted { message: String },
+    /// The container or the virtual machine itself has failed, and not its program.
+    Failed { message: String },
     /// Neither a supervisor nor an agent saw the end.
     #[serde(rename = "unseen")]
     Unknown { message: String },
@@ -226,7 +233,7 @@ impl fmt::Display for Outcome {
             Self::TookPort { port, owner } => {
                 write!(f, "killed, because it had taken port {port}, which belongs to {owner}")
             }
-            Self::NotStarted { message } | Self::Unknown { message } => f.write_str(message),
+            Self::NotStarted { message } | Self::Failed { message } | Self::Unknown { message } => f.write_str(message),
         }
     }
 }

@@ -81,8 +81,19 @@ impl Surroundings {
         })
     }
 
-    /// Applies what every process may do to itself.
+    /// Returns the working folder, if one was declared.
+    pub(crate) fn workdir(&self) -> Option<&std::path::Path> {
+        self.workdir.as_deref()
+    }
+
+    /// Applies what every process may do to itself. Root could exceed the agent's own limits, but those are the operator's.
     fn apply(&self) -> Result<(), ExecError> {
+        self.limits.iter().try_for_each(|(resource, limit)| check_limit(*resource, *limit))?;
+        self.apply_without_ceiling()
+    }
+
+    /// Applies the same, with limits that may be higher than those of this process.
+    pub(crate) fn apply_without_ceiling(&self) -> Result<(), ExecError> {
         if let Some(mode) = self.umask {
             umask(Mode::from_raw_mode(mode.bits()));
         }
@@ -104,9 +115,28 @@ pub(super) fn take_on(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecEr
     order.surroundings.apply()
 }
 
-/// Sets a limit of this process. Root could exceed the agent's own limits, but those are the operator's.
+/// Checks that a limit is not higher than that of this process.
+pub(crate) fn check_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
+    match getrlimit(of_kernel(resource)).maximum {
+        Some(highest) if number(limit).is_none_or(|wanted| wanted > highest) => Err(ExecError::Limit { resource, limit, highest }),
+        _ => Ok(()),
+    }
+}
+
 fn apply_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
-    let kernels = match resource {
+    setrlimit(of_kernel(resource), Rlimit { current: number(limit), maximum: number(limit) })
+        .map_err(|error| ExecError::NotLimited { resource, source: error.into() })
+}
+
+const fn number(limit: Limit) -> Option<u64> {
+    match limit {
+        Limit::AtMost(number) => Some(number),
+        Limit::Unlimited => None,
+    }
+}
+
+const fn of_kernel(resource: LimitedResource) -> Resource {
+    match resource {
         LimitedResource::Core => Resource::Core,
         LimitedResource::Cpu => Resource::Cpu,
         LimitedResource::Fsize => Resource::Fsize,
@@ -117,18 +147,7 @@ fn apply_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError>
         LimitedResource::Rtprio => Resource::Rtprio,
         LimitedResource::Sigpending => Resource::Sigpending,
         LimitedResource::Stack => Resource::Stack,
-    };
-    let wanted = match limit {
-        Limit::AtMost(number) => Some(number),
-        Limit::Unlimited => None,
-    };
-    if let Some(highest) = getrlimit(kernels).maximum
-        && wanted.is_none_or(|wanted| wanted > highest)
-    {
-        return Err(ExecError::Limit { resource, limit, highest });
     }
-    setrlimit(kernels, Rlimit { current: wanted, maximum: wanted })
-        .map_err(|error| ExecError::NotLimited { resource, source: error.into() })
 }
 
 #[cfg(test)]

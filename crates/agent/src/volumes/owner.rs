@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, chow
 use icefield_spec::VolumeSource;
 
 use crate::accounts::{Account, is_own};
+use crate::driver::sandbox::Podman;
 use crate::shim::RunOrder;
 
 /// The maximum depth of nested folders: each one stays open while its contents change owner.
@@ -82,7 +83,9 @@ fn change_owner(folder: &Path, account: &Account) -> Result<(), OwnerError> {
     let before = fstat(&top).map_err(fail)?;
     let user = Uid::from_raw(account.uid);
     let group = Gid::from_raw(account.gid);
-    if before.st_uid == account.uid && before.st_gid == account.gid {
+    // The users of a container own its files as its programs have decided.
+    let is_of_container = account.uid == Podman::FIRST_USER && before.st_uid.wrapping_sub(account.uid) < Podman::USERS;
+    if is_of_container || (before.st_uid == account.uid && before.st_gid == account.gid) {
         return Ok(());
     }
     tracing::info!("{} is handed over to user {}", folder.display(), account.uid);

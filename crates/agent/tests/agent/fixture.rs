@@ -219,6 +219,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         ended_logs: EndedLogLimits::default(),
         system: None,
         systemd: None,
+        guests: Default::default(),
         dns: None,
     }
 }

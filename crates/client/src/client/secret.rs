@@ -1,6 +1,6 @@
-use icefield_api::operations::{GetBackupKey, GetNodeSecrets, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret};
+use icefield_api::operations::{GetBackupKey, GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret};
 use icefield_api::{
-    BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest,
+    BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest,
 };
 use icefield_spec::Name;
 
@@ -11,6 +11,11 @@ impl Client {
     /// Sets the value of a secret.
     pub async fn set_secret(&self, request: &SecretRequest) -> Result<SecretAnswer, ClientError> {
         self.call(SetSecret, [], request).await
+    }
+
+    /// Returns the login for a registry that a secret contains.
+    pub async fn registry_login(&self, request: &RegistryLoginRequest) -> Result<RegistryLogin, ClientError> {
+        self.call(GetRegistryLogin, [], request).await
     }
 
     /// Returns all secrets, without their values.

@@ -14,13 +14,13 @@ impl State {
         let services = self.services.values().flat_map(|record| record.units.values());
         let jobs = self.jobs.values().flat_map(|record| record.units.values());
         let past = services.chain(jobs).map(|planned| &*planned.unit);
-        specs.flat_map(units).chain(past).filter_map(package).collect()
+        specs.flat_map(units).chain(past).flat_map(packages).collect()
     }
 }
 
 /// Returns the packages that a spec names.
 pub fn packages_of(spec: &Spec) -> BTreeSet<&StorePath> {
-    units(spec).filter_map(package).collect()
+    units(spec).flat_map(packages).collect()
 }
 
 fn units(spec: &Spec) -> impl Iterator<Item = &Unit> {
@@ -28,8 +28,8 @@ fn units(spec: &Spec) -> impl Iterator<Item = &Unit> {
     services.chain(spec.jobs.values().map(|job| &job.unit))
 }
 
-fn package(unit: &Unit) -> Option<&StorePath> {
-    unit.run.paths().find(|path| path.is_package())
+fn packages(unit: &Unit) -> impl Iterator<Item = &StorePath> {
+    unit.run.paths().filter(|path| path.is_package())
 }
 
 #[cfg(test)]

@@ -64,7 +64,12 @@ impl TargetWriter for Nix<'_> {
         for service in self.fleet.services.values() {
             let text = service::text(cluster, service, &self.inputs)?;
             files.push(File::new(format!("services/{}.nix", service.key), text));
-            if let Run::Nixos { modules, .. } | Run::Microvm { modules } = &service.unit.run {
+            let modules = match &service.unit.run {
+                Run::Nixos { modules, .. } => Some(modules),
+                Run::Microvm(machine) => Some(&machine.modules),
+                _ => None,
+            };
+            if let Some(modules) = modules {
                 files.extend(modules::files(&format!("services/{}", service.key), modules));
             }
         }

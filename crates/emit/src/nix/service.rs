@@ -11,7 +11,7 @@ use crate::calendar::calendar;
 use crate::fleet::{ServiceRevision, endpoint_file};
 use crate::limits::{kill_mode, restart_interval, stop_timeout};
 use crate::package::Package;
-use crate::{files, secrets, surroundings};
+use crate::{files, sandbox, secrets, surroundings};
 
 pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Inputs<'_>) -> Result<String, EmitError> {
     let unit = service.unit;
@@ -57,12 +57,12 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
         let _ = writeln!(out, "    package = {};", inputs.package(&package));
     }
     match &unit.run {
-        Run::Container { image, .. } => {
+        Run::Container(container) => {
             out.push_str("    image = ");
-            text::string(&mut out, image);
+            text::string(&mut out, &sandbox::image(container));
             out.push_str(";\n");
         }
-        Run::Microvm { modules } => list(&mut out, 4, "guest", module_paths(service, modules)),
+        Run::Microvm(machine) => list(&mut out, 4, "guest", module_paths(service, &machine.modules)),
         _ => {}
     }
     let wrong = |place: &str, source| EmitError::Reference {

@@ -9,7 +9,7 @@ use crate::EmitError;
 use crate::fleet::endpoint_file;
 use crate::package::Package;
 use crate::replica::ENDPOINTS;
-use crate::{files, secrets, surroundings, volumes};
+use crate::{files, sandbox, secrets, surroundings, volumes};
 
 /// The search path for programs: first the folder of a Nix that was installed on another Linux distribution, then
 /// systemd's defaults.
@@ -34,9 +34,9 @@ pub(super) fn argv(
         source,
     })?;
     match &unit.run {
-        Run::Container { image, .. } => {
+        Run::Container(container) => {
             let workdir = workdir(service, unit, variables)?;
-            Ok(podman(service, index, unit, image, variables, workdir, command))
+            Ok(podman(service, index, unit, &sandbox::image(container), variables, workdir, command))
         }
         Run::Nix { package, closures, .. } => nix(service, &Package::of(service, package, closures)?, system, command),
         _ if command.first().is_some_and(|program| is_plain_path(program)) => Ok(command),

@@ -21,6 +21,7 @@ use crate::command_error::CommandError;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::environment::{variable, without_empty_variables};
+use crate::guest_arguments::GuestArguments;
 use crate::open_files::keep_open_files;
 use crate::token_argument::join_token;
 
@@ -127,6 +128,8 @@ pub(crate) struct AgentArgs {
     /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be given several times
     #[arg(long, value_name = "ADDRESS:PORT", requires = "dns", help_heading = "DNS")]
     dns_forward: Vec<SocketAddr>,
+    #[command(flatten)]
+    guests: GuestArguments,
     /// The file with the token of a cluster that speaks plain HTTP on this machine
     #[arg(long, hide = true, value_name = "FILE")]
     plain: Option<PathBuf>,
@@ -208,6 +211,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         ended_logs: EndedLogLimits { keep_for: arguments.keep_logs, bytes: arguments.keep_logs_size },
         system,
         systemd,
+        guests: arguments.guests.config(),
         dns: arguments.dns.map(|listen| DnsConfig { listen, forward: dns_forwarding(arguments.dns_forward) }),
     };
     runtime.block_on(async {
@@ -233,7 +237,13 @@ fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandE
     match (geteuid().is_root(), is_fleet, allowed.first()) {
         (true, true, _) => Ok(ServiceUsers::Own { allowed }),
         (true, false, _) => Ok(ServiceUsers::Named),
-        (false, _, None) => Ok(ServiceUsers::Agent),
+        (false, _, None) => {
+            tracing::info!(
+                "this agent is not root: all services run as its user, without ports below 1024, volumes on the network, or \
+                 users, groups and capabilities of the node"
+            );
+            Ok(ServiceUsers::Agent)
+        }
         (false, _, Some(first)) => {
             let option = first.option();
             let message = "needs an agent that is root: others can run services as themselves alone";

@@ -1,6 +1,4 @@
 use clap::Args;
-use icefield_cluster::view;
-use icefield_spec::Spec;
 
 use crate::args::{JsonArgs, SourceArgs};
 use crate::command_error::CommandError;
@@ -23,7 +21,6 @@ pub(crate) struct CheckArgs {
 pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
     let source = Source::find(&arguments.source)?;
     let spec = source.load()?.spec;
-    refuse_without_driver(&spec)?;
     // Only a warning: priorities that are in force already are allowed, and only a cluster knows those.
     for problem in spec.excessive_priorities(None).iter() {
         let head = style("warning:").for_stderr().yellow().bold();
@@ -47,14 +44,4 @@ pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
         ))?;
     }
     Ok(0)
-}
-
-/// Refuses services and jobs that no agent of this version can run. The servers of a cluster do that, too.
-pub(crate) fn refuse_without_driver(spec: &Spec) -> Result<(), CommandError> {
-    let problems = view::without_driver(spec, None);
-    if problems.is_empty() {
-        return Ok(());
-    }
-    let error = CommandError::new("some of what the file declares cannot run");
-    Err(problems.lines().into_iter().fold(error, CommandError::cause))
 }

@@ -9,7 +9,6 @@ use crate::builders::BuildersArgs;
 use crate::building::{BuildArguments, build_services};
 use crate::command_error::CommandError;
 use crate::commands::apply::{past_spec, send_packages, standing_failure};
-use crate::commands::check::refuse_without_driver;
 use crate::saved_plan::SavedPlan;
 use crate::selection::Selection;
 use crate::source::Source;
@@ -93,7 +92,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             .hint("`icefield dev FILE` starts one; --server URL names another"));
         }
         None => {
-            refuse_without_driver(&spec)?;
             icefield_cluster::view::offline_report(&spec.resolve()).0
         }
     };

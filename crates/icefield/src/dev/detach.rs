@@ -9,6 +9,7 @@ use console::Term;
 use icefield_client::Client;
 use icefield_spec::{Revision, Spec};
 
+use super::runnable::leave_out_unrunnable;
 use super::layout::Layout;
 use super::sample::nodes_to_start;
 use super::secrets::UNSET;
@@ -17,7 +18,6 @@ use super::websites::websites;
 use crate::building::build_services;
 use crate::command_error::CommandError;
 use crate::commands::apply::follow;
-use crate::commands::check::refuse_without_driver;
 use crate::open_files::keep_open_files;
 use crate::render::LiveText;
 use crate::{connect, output};
@@ -28,7 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration) -> Result<u8, CommandError> {
     // Mistakes in the file are shown here, and not in the log of the background process.
     let mut spec = options.source.load()?.spec;
-    refuse_without_driver(&spec)?;
+    for line in leave_out_unrunnable(&mut spec, &options.build.nix)? {
+        output::line(&line)?;
+    }
     build_services(&mut spec, options.source.folder(), &options.build)?;
     let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;

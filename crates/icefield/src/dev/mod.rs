@@ -9,6 +9,7 @@ mod power;
 mod process;
 mod registry;
 mod reserved_port;
+mod runnable;
 mod sample;
 mod secrets;
 mod session;

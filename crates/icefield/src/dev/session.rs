@@ -12,6 +12,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use super::runnable::leave_out_unrunnable;
 use super::apply_loop::{apply, set_given, wait_for_agents};
 use super::cluster::DevCluster;
 use super::followed_apply::FollowedApply;
@@ -23,7 +24,6 @@ use super::stop::{remove_traces, sweep};
 use super::watched_files::WatchedFiles;
 use crate::building::{BuildArguments, BuildFailure, BuildListener, BuildView, Builds, Scope, end_line};
 use crate::command_error::CommandError;
-use crate::commands::check::refuse_without_driver;
 use crate::paint::style;
 use crate::render::{self, LiveText};
 use crate::source::{Evaluated, Mistakes, Source};
@@ -55,7 +55,9 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Runs the cluster until Ctrl-C or SIGTERM, then ends all of it.
 pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let mut evaluated = options.source.load()?;
-    refuse_without_driver(&evaluated.spec)?;
+    for line in leave_out_unrunnable(&mut evaluated.spec, &options.build.nix)? {
+        crate::output::line(&line)?;
+    }
     let view = BuildView::new(options.build.logs);
     let scope = Scope { folder: options.source.folder(), bases: false };
     let Builds { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
@@ -239,7 +241,12 @@ impl Session<'_> {
                 Err(mistakes) => return Ok(Err(mistakes)),
             };
             let scope = Scope { folder: source.folder(), bases: false };
-            match build.build(&mut evaluated.spec, &scope, &BuildLines { lines, stop }) {
+            let listener = BuildLines { lines, stop };
+            let built = leave_out_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(|left_out| {
+                left_out.iter().for_each(|line| listener.note(line));
+                build.build(&mut evaluated.spec, &scope, &listener)
+            });
+            match built {
                 Ok(Builds { watched, .. }) => evaluated.files.extend(watched),
                 Err(BuildFailure { error, watched }) => {
                     let files = [evaluated.files, watched].concat();
@@ -331,6 +338,10 @@ impl BuildListener for BuildLines {
             // If the receiver is gone, the builds are being ended.
             let _ = self.lines.send(line);
         }
+    }
+
+    fn note(&self, line: &str) {
+        let _ = self.lines.send(line.to_owned());
     }
 
     fn stop(&self) -> &AtomicBool {

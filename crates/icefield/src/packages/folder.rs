@@ -24,13 +24,8 @@ pub(super) fn pack(
         CommandError::caused_by(format!("the files in {} cannot be packed", folder.display()), error)
     };
     let selection = FileSelection::new(exclude)?;
-    let top = std::fs::canonicalize(&folder).map_err(|error| failed(&error))?;
-    // The project may be a stranger's, whose link would ship this user's own files. Links further down are packed as links.
-    let project = std::fs::canonicalize(base.join(".")).map_err(|error| failed(&error))?;
-    if !top.starts_with(&project) {
-        let message = format!("a symbolic link leads from {path} out of the folder {}", project.display());
-        return Err(CommandError::new(message).hint("copy the files into that folder"));
-    }
+    // Links further down are packed as links.
+    let top = within(base, path)?;
     let mut is_wanted = |entry: &Path| {
         let wanted = entry.strip_prefix(&top).is_ok_and(|below| selection.has(below));
         if wanted {
@@ -41,6 +36,31 @@ pub(super) fn pack(
     packages
         .pack(&top, &mut is_wanted)
         .map_err(|error| failed(&error).hint("exclude = [\"NAME\"] leaves something out"))
+}
+
+/// Packs the single file `path` below `base`.
+pub(super) fn pack_file(packages: &Packages, base: &Path, path: &str, watched: &mut Vec<PathBuf>) -> Result<StorePath, CommandError> {
+    watched.push(base.join(path));
+    let file = within(base, path)?;
+    if !file.is_file() {
+        return Err(CommandError::new(format!("{} is no file", file.display())).hint(format!("for a folder, write folder({path:?})")));
+    }
+    let folder = file.parent().unwrap_or(&file);
+    let packed = packages.pack(folder, &mut |entry| entry == file);
+    packed.map_err(|error| CommandError::caused_by(format!("{} cannot be packed", file.display()), &error))
+}
+
+/// Returns the real path of `path` below `base`. The project may be a stranger's, whose link would ship this user's own files.
+pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
+    let real = |path: PathBuf| {
+        std::fs::canonicalize(&path).map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
+    };
+    let (project, found) = (real(base.join("."))?, real(base.join(path))?);
+    if !found.starts_with(&project) {
+        let message = format!("a symbolic link leads from {path} out of the folder {}", project.display());
+        return Err(CommandError::new(message).hint("copy the files into that folder"));
+    }
+    Ok(found)
 }
 
 /// The files of a folder that are packed.

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_cache::{Packages, StoreDir};
-use icefield_spec::{Package, Run, Spec, StorePath, Unit};
+use icefield_spec::{Package, Spec, StorePath, Unit};
 
+pub(crate) use self::folder::within;
 pub(crate) use self::send::{SendError, send};
 use crate::building::BuildFailure;
 use crate::command_error::CommandError;
@@ -19,7 +20,7 @@ use crate::home::home;
 const KEEP: Duration = Duration::from_secs(3600);
 
 /// Opens the packages that this user's commands have packed.
-fn open() -> Result<Packages, CommandError> {
+pub(crate) fn open() -> Result<Packages, CommandError> {
     let folder = home()?.join("packages");
     Packages::open(folder).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
 }
@@ -29,7 +30,7 @@ fn open() -> Result<Packages, CommandError> {
 pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, BuildFailure> {
     let services = spec.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
     let units = services.chain(spec.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit)));
-    let mut unpacked: Vec<_> = units.filter_map(|(name, unit)| Some((name, unsent(unit)?))).collect();
+    let mut unpacked: Vec<_> = units.flat_map(|(name, unit)| unsent(unit).map(move |package| (name, package))).collect();
     if unpacked.is_empty() {
         return Ok(Vec::new());
     }
@@ -43,6 +44,7 @@ pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, Build
             None => {
                 let packed = match &**package {
                     Package::Folder { path, exclude } => folder::pack(&packages, folder, path, exclude, &mut watched),
+                    Package::File { path } => folder::pack_file(&packages, folder, path, &mut watched),
                     Package::Download { url, sha256 } => download::pack(&packages, url, sha256.as_deref()),
                     Package::Stored { .. } => continue,
                 };
@@ -60,15 +62,19 @@ pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, Build
         };
         **package = Package::Stored { path };
     }
-    // What stays is deleted another time.
-    let _ = packages.remove_others([], KEEP);
     Ok(watched)
 }
 
-/// Returns the files of a unit that are not packed yet.
-fn unsent(unit: &mut Unit) -> Option<&mut Package> {
-    match &mut unit.run {
-        Run::Package { package, .. } if package.stored().is_none() => Some(package),
-        _ => None,
+/// Deletes the packages that have not been used lately. What stays is deleted another time.
+pub(crate) fn delete_old() {
+    if home().is_ok_and(|home| home.join("packages").exists())
+        && let Ok(packages) = open()
+    {
+        let _ = packages.remove_others(crate::images::recently_used(), KEEP);
     }
+}
+
+/// Returns the files of a unit that are not packed yet.
+fn unsent(unit: &mut Unit) -> impl Iterator<Item = &mut Package> {
+    unit.run.packages_mut().into_iter().filter(|package| package.stored().is_none())
 }

@@ -6,7 +6,7 @@ use super::module::nix_module;
 use super::{Function, Outcome, package};
 use crate::arg::Arg;
 use crate::component::{Component, NixCode};
-use crate::docs::{FunctionDoc, optional, optional_positional, positional};
+use crate::docs::{FunctionDoc, optional, positional};
 use crate::value::ComponentRef;
 
 pub(crate) static EXEC: Function = Function {
@@ -79,38 +79,6 @@ pub(crate) static NIXOS: Function = Function {
         let nixpkgs = call.field("nixpkgs", |arg| arg.text());
         let closures = Closures::new();
         Outcome::component(modules.map(|modules| Component::Run(Run::Nixos { modules, nixpkgs, closures })))
-    },
-};
-
-pub(crate) static CONTAINER: Function = Function {
-    doc: FunctionDoc {
-        name: "container",
-        summary: "Runs a container image.",
-        parameters: &[
-            positional("image", "\"docker.io/library/nginx:1.29\"", "The image with its tag or digest."),
-            optional_positional("command", "[\"nginx\"]", "[]", "The command, instead of the image's own."),
-        ],
-        example: "container(\"docker.io/library/nginx:1.29\")",
-    },
-    call: |call| {
-        let image = call.field("image", |arg| arg.text());
-        let command = call.field_or("command", Vec::new(), command);
-        let is_valid = !call.broken.contains(&"command");
-        let run = image.filter(|_| is_valid).map(|image| Run::Container { image, command });
-        Outcome::component(run.map(Component::Run))
-    },
-};
-
-pub(crate) static MICROVM: Function = Function {
-    doc: FunctionDoc {
-        name: "microvm",
-        summary: "Runs a virtual machine with NixOS.",
-        parameters: &[positional("modules", "[nix_file(\"guest.nix\")]", "The NixOS modules of the guest.")],
-        example: "microvm([nix_file(\"guest.nix\")])",
-    },
-    call: |call| {
-        let modules = call.field("modules", |arg| arg.items(nix_module));
-        Outcome::component(modules.map(|modules| Component::Run(Run::Microvm { modules })))
     },
 };
 

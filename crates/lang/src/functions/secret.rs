@@ -52,7 +52,7 @@ pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries> {
 }
 
 /// Returns the name of a secret, or `None` if `component` is something else.
-fn secret(component: Component) -> Option<Name> {
+pub(super) fn secret(component: Component) -> Option<Name> {
     match component {
         Component::Secret(name) => Some(name),
         _ => None,

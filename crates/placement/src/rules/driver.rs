@@ -1,3 +1,5 @@
+use icefield_spec::Run;
+
 use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
@@ -30,7 +32,11 @@ impl Hard for Driver {
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
-        let text = format!("start the agent of {} with --systemd system", excluded.node_name());
+        let node = excluded.node_name();
+        let text = match Run::needs_of_driver(&self.kind) {
+            Some(needs) if self.kind != "nixos" => format!("give {node} {needs}, and restart its agent"),
+            _ => format!("start the agent of {node} with --systemd system"),
+        };
         Remedy::new(text, NewNodeValue::Excessive)
     }
 

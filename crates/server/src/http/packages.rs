@@ -86,9 +86,8 @@ pub(super) fn unsent(spec: &Spec) -> Problems {
     let jobs = spec.jobs.iter().map(|(name, job)| ("jobs", name, &job.unit.run));
     let mut problems = Problems::default();
     for (field, name, run) in services.chain(jobs) {
-        if let Run::Package { package, .. } = run
-            && package.stored().is_none()
-        {
+        let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
+        if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
             let problem = Problem::new(format!("{field}.{name}.run"), "its files are not in the cluster");
             problems.add(problem.help("`icefield apply FILE` sends them"));
         }

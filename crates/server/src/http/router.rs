@@ -86,6 +86,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ListSecrets, secrets::list),
         route(SetSecret, secrets::set),
         route(RemoveSecret, secrets::remove),
+        route(GetRegistryLogin, secrets::registry_login),
         route(GetNodeSecrets, secrets::of_node),
         route(GetClosurePeers, closures::peers),
         route(RegisterServerKey, secrets::server_key),

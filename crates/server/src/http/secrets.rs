@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, SCHEMA, SecretAnswer, SecretList,
+    BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest, SCHEMA, SecretAnswer, SecretList,
     SecretRequest, SecretValue, ServerKeyRequest,
 };
 use icefield_cluster::State as Agreed;
@@ -126,6 +126,32 @@ pub(crate) async fn remove(
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(Json(view::secrets(&*app.group.state().await)))
+}
+
+/// Returns the login for a registry. A deployer could as well give the secret to a service and read it there. All the same, nothing
+/// but such a login leaves here, and only after the request is in the audit log.
+pub(crate) async fn registry_login(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<RegistryLoginRequest>,
+) -> Result<Json<RegistryLogin>, Failure> {
+    let RegistryLoginRequest { secret, namespace, registry } = body.parse().await?;
+    let id = SecretId { namespace, name: secret };
+    let own = &sender.author.namespaces;
+    if !own.is_empty() && !id.namespace.as_ref().is_some_and(|namespace| own.contains(namespace)) {
+        return Err(Failure::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
+    }
+    let state = app.state().await?;
+    let (number, version) =
+        state.secrets.newest(&id).ok_or_else(|| Failure::not_found(format!("there is no secret {id}")))?;
+    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
+    let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
+    let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
+        let how = "`podman login --authfile FILE REGISTRY` writes a file to set it to";
+        Failure::not_found(format!("the secret {id} has no login for this registry; {how}"))
+    })?;
+    app.audit(sender.author.facts(None, format!("gave a login from {id} version {number}"))).await?;
+    Ok(Json(login))
 }
 
 /// Returns the decrypted secrets that a node's plan names.

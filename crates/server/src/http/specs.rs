@@ -11,7 +11,7 @@ use icefield_api::{
 use icefield_cluster::access::check_overreach;
 use icefield_cluster::state::{ExpectedState, MOVABLE, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, SETTINGS_SCHEMA};
+use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA};
 use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
 use super::app::{App, outdated, settle};
@@ -67,7 +67,6 @@ pub(crate) async fn plan(
     adapt_names(&app, &mut spec).await?;
     let state = app.state().await?;
     check_priorities(&state, &spec)?;
-    check_drivers(&state, &spec)?;
     check_data(&state, &spec)?;
     let (_, report) = report(&state, spec, &sender.author.namespaces)?;
     Ok(Json(report))
@@ -98,7 +97,6 @@ pub(crate) async fn apply(
             None => {
                 if state.spec.as_deref() != Some(&*spec) {
                     check_priorities(&state, &spec)?;
-                    check_drivers(&state, &spec)?;
                     check_overreach(&state, &spec, &namespaces)?;
                     check_volumes(&state, &spec)?;
                     check_plan(&state, expect.as_ref(), &plan, app.clock.now())?;
@@ -149,11 +147,15 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
     const SETTINGS: u32 = 6;
     /// The version of the commands in which specs can have log sinks.
     const LOG_SINKS: u32 = 7;
+    /// The version of the commands in which containers and virtual machines have the settings that agents run them with.
+    const SANDBOXES: u32 = 8;
     let units = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let mut units = units.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
+    // Any agent will do: an earlier one has no driver for them, so they are never in its plan.
+    let sandbox = units.clone().find(|(_, unit)| unit.run.is_sandboxed()).map(|(name, _)| (name, SANDBOXES, PLAN_SCHEMA));
     let newest = units.find(|(_, unit)| unit.needs_newest_release()).map(|(name, _)| (name, SETTINGS, SETTINGS_SCHEMA));
     let sink = spec.log_sinks.keys().next().map(|name| (name, LOG_SINKS, LOG_SINKS_SCHEMA));
-    for (name, commands, plans) in newest.into_iter().chain(sink) {
+    for (name, commands, plans) in newest.into_iter().chain(sink).chain(sandbox) {
         let state = app.group.state().await;
         let older = if state.commands < commands && app.group.any_is_before(commands).await {
             Some("a server".to_owned())
@@ -198,11 +200,6 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
 /// Refuses priorities above the maximum of their namespaces, unless they are in force already.
 fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
-}
-
-/// Refuses services and jobs that no node can run.
-fn check_drivers(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
-    invalid(&view::without_driver(spec, Some(state)))
 }
 
 /// Refuses names of data that a service cannot have.

@@ -9,29 +9,22 @@ impl Check<'_> {
         let at = format!("{path}.run");
         match &unit.run {
             Run::Exec { .. } | Run::Package { .. } | Run::Nix { .. } => self.command(&at, unit.run.command(), unit),
-            Run::Container { command, .. } if !command.is_empty() => self.command(&at, command, unit),
-            Run::Nixos { modules, .. } | Run::Microvm { modules } if modules.is_empty() => {
+            Run::Nixos { modules, .. } if modules.is_empty() => {
                 self.report(&at, "at least one module is needed");
             }
-            _ => {}
+            Run::Nixos { .. } => {}
+            Run::Container(container) => self.container(path, unit, container),
+            Run::Microvm(machine) => self.microvm(path, unit, machine),
         }
         if unit.run.is_node_wide() && (unit.is_singleton() || unit.once) {
             let message =
                 "NixOS modules cannot be a singleton or a job: nothing would end them when their node is cut off";
             self.report(&at, message).help = Some("write nix(package, command), or leave that out".into());
         }
-        if let (Run::Microvm { .. }, Some(user)) = (&unit.run, &unit.user) {
-            let message = format!("a virtual machine has users of its own, so nothing runs as {user} on the node");
-            self.report(format!("{path}.user"), message).help =
-                Some("leave it out, and say it in the machine's modules".into());
-        }
         match &unit.run {
             Run::Package { package, .. } => self.package(&at, package),
             Run::Nix { package, .. } => self.nix_source(&at, package),
             Run::Nixos { nixpkgs: Some(nixpkgs), .. } => self.flake_reference(&at, nixpkgs),
-            Run::Container { image, .. } if image.trim().is_empty() || image.contains(char::is_whitespace) => {
-                self.report(&at, format!("{image:?} is not the name of an image"));
-            }
             _ => {}
         }
     }

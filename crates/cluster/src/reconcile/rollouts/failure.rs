@@ -52,7 +52,7 @@ impl RolloutView<'_> {
         if report.state != ReplicaState::Failed {
             return None;
         }
-        let kind = self.record.units.get(&assignment.revision)?.unit.run.kind();
+        let kind = self.record.units.get(&assignment.revision)?.unit.run.driver();
         let node = &assignment.node;
         let has = self.state.nodes.get(node)?.drivers.iter().any(|driver| driver == kind);
         (!has).then(|| format!("{} cannot start on {node}: its agent has no driver for {kind}", replica.id))

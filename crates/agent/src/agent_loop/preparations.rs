@@ -1,0 +1,107 @@
+//! The part of the agent's loop that has drivers prepare units, such as by unpacking an image. Replicas wait for that as for their
+//! closures, so those of the previous revision run on meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_plan::NodePlan;
+use icefield_spec::{Revision, Unit};
+use tokio::sync::{Mutex, oneshot};
+
+use super::{AgentEvent, Tasks};
+use crate::driver::Drivers;
+
+/// The pause after the first failure, and the longest pause. An attempt can take minutes of the disk's time.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+
+/// The result of preparing the unit with this revision.
+pub(crate) struct PreparedUnit {
+    revision: Revision,
+    result: std::io::Result<()>,
+}
+
+/// The progress of preparing the planned units.
+#[derive(Default)]
+pub(super) struct Preparations {
+    units: BTreeMap<Revision, Preparation>,
+    /// Held while a driver prepares or tidies.
+    turn: Arc<Mutex<()>>,
+}
+
+#[derive(Default)]
+struct Preparation {
+    is_running: bool,
+    is_done: bool,
+    failures: u32,
+    last_error: Option<String>,
+}
+
+impl Preparations {
+    /// Starts to prepare the units of `plan` that need it. `has_files` is true for a unit whose packages and closures are there.
+    pub(super) fn request(
+        &mut self,
+        plan: &NodePlan,
+        drivers: &Arc<Drivers>,
+        has_files: impl Fn(&Unit) -> bool,
+        tasks: &mut Tasks,
+    ) {
+        self.units.retain(|revision, _| plan.units.contains_key(revision));
+        for (revision, planned) in &plan.units {
+            // A unit without a driver fails at its start, which says what is missing.
+            let Some(driver) = planned.unit.run.is_sandboxed().then(|| drivers.of(&planned.unit).ok()).flatten() else {
+                continue;
+            };
+            let state = self.units.entry(*revision).or_default();
+            if state.is_done || state.is_running || !has_files(&planned.unit) {
+                continue;
+            }
+            state.is_running = true;
+            let pause = match state.failures {
+                0 => Duration::ZERO,
+                failures => PAUSE.0.saturating_mul(1 << (failures - 1).min(16)).min(PAUSE.1),
+            };
+            let (revision, unit, system) = (*revision, Arc::clone(&planned.unit), plan.system.clone());
+            let (turn, drivers) = (Arc::clone(&self.turn), Arc::clone(drivers));
+            tasks.spawn(async move {
+                tokio::time::sleep(pause).await;
+                let result = in_turn(&turn, move || driver.prepare(&drivers.host, &unit, &system)).await;
+                AgentEvent::UnitPrepared(PreparedUnit { revision, result })
+            });
+        }
+    }
+
+    pub(super) fn record(&mut self, PreparedUnit { revision, result }: PreparedUnit) {
+        let Some(state) = self.units.get_mut(&revision) else { return };
+        state.is_running = false;
+        state.is_done = result.is_ok();
+        state.failures += u32::from(result.is_err());
+        state.last_error = result.err().map(|error| error.to_string());
+    }
+
+    /// Returns what the replicas of a revision wait for, if it is not prepared yet.
+    pub(super) fn missing_reason(&self, revision: &Revision) -> Option<String> {
+        let state = self.units.get(revision).filter(|state| !state.is_done)?;
+        Some(state.last_error.clone().unwrap_or_else(|| "waits for its image, which is being unpacked".into()))
+    }
+
+    /// Has the drivers delete what they have made of packages that are gone.
+    pub(super) fn tidy(&self, drivers: &Arc<Drivers>) {
+        let (turn, drivers) = (Arc::clone(&self.turn), Arc::clone(drivers));
+        tokio::spawn(async move {
+            in_turn(&turn, move || {
+                drivers.tidy();
+                Ok(())
+            })
+            .await
+        });
+    }
+}
+
+/// Does blocking work when no other is being done. It gets a thread that does not keep the agent from ending.
+async fn in_turn(turn: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
+    let _turn = turn.lock().await;
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new().spawn(move || sender.send(work()))?;
+    result.await.map_err(std::io::Error::other)?
+}

@@ -1,0 +1,56 @@
+//! The groups that a container runtime creates within those of a replica.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::hierarchy::{FOLDER, OwnGroups, own_folders};
+
+/// The most groups within those of a replica that are looked at.
+const MOST: usize = 256;
+
+/// True if this machine limits memory by version 1 of control groups.
+pub(crate) fn has_version_1() -> bool {
+    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
+}
+
+/// Returns the name by which a runtime that this process starts knows the groups of a replica.
+pub(crate) fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
+    let below = below_own(groups.first()?)?;
+    if is_version_1(groups.first()?) {
+        // The agent's group has another path in each hierarchy. A relative path begins there.
+        return Some(below);
+    }
+    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let own = Path::new(own.lines().find_map(|line| line.strip_prefix("0::"))?);
+    Some(own.components().take_while(|part| part.as_os_str() != FOLDER).collect::<PathBuf>().join(below))
+}
+
+/// Returns `groups` and the groups within them, outer ones first.
+pub(crate) fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
+    let mut all = groups.to_vec();
+    let mut at = 0;
+    while let Some(group) = all.get(at).filter(|_| all.len() < MOST) {
+        let entries = fs::read_dir(group).into_iter().flatten().flatten();
+        all.extend(entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()));
+        at += 1;
+    }
+    all
+}
+
+/// Returns the folders with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
+/// agent has none.
+pub(super) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
+    let Some(below) = below_own(group).filter(|_| is_version_1(group)) else { return Vec::new() };
+    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    own_folders(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).into_iter().map(|own| own.join(&below)).collect()
+}
+
+/// Returns the end of a replica's group: `icefield/INSTANCE/REPLICA`.
+fn below_own(group: &Path) -> Option<PathBuf> {
+    Some(group.strip_prefix(group.ancestors().nth(3)?).ok()?.to_owned())
+}
+
+fn is_version_1(group: &Path) -> bool {
+    group.ancestors().nth(3).is_some_and(|own| !own.join("cgroup.controllers").exists())
+}

@@ -1,0 +1,106 @@
+//! Containers, by Podman.
+//!
+//! The monitor runs `podman run --detach --log-driver=passthrough`. Podman ends as soon as the container runs, and leaves its
+//! `conmon`, which becomes a child of the monitor and exits with the container's status. The container writes to the monitor's
+//! pipe. So no service of Podman runs, and nothing is polled.
+//!
+//! - `order` turns a unit into options of Podman.
+//! - `run` is the monitor's work.
+//! - `hook` runs between the creation of the container's network namespace and the start of its program.
+//! - `enter` does tasks in a running container.
+
+mod enter;
+mod hook;
+mod order;
+mod run;
+
+use std::fs;
+use std::io;
+
+use icefield_spec::{Image, Run, Unit};
+
+pub(crate) use self::hook::network_hook;
+use self::order::ContainerOrder;
+use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
+use super::{Driver, DriverHost, DriverOrder, Launch, NotStarted, Task};
+use crate::accounts::Account;
+use crate::data::{Home, ReplicaHome};
+use crate::shim::{ExecError, RunOrder, fail, secrets_of};
+
+/// The files in a replica's folder that exist as long as Podman may know its container, and secrets for it.
+const CREATED: &str = "container";
+const SECRETS: &str = "container-secrets";
+/// The record of the container's first process, in a replica's folder.
+const PROCESS: &str = "container.json";
+
+/// Runs containers that share the kernel of their node.
+pub(super) struct ContainerDriver;
+
+impl Driver for ContainerDriver {
+    fn name(&self) -> &'static str {
+        "container"
+    }
+
+    fn is_available(&self, host: &DriverHost) -> bool {
+        host.has_tools(&["podman"])
+    }
+
+    fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
+        let podman = Podman::open(host)?;
+        match &unit.run {
+            Run::Container(container) if matches!(container.image, Image::Nix { .. }) => Ok(()),
+            _ => NodeImage::of(host, unit, system).map_err(io::Error::other)?.load(&podman),
+        }
+    }
+
+    /// Returns root of the containers' user namespace for a service that would have a user of its own: images expect to start as
+    /// root, and to have other users.
+    fn account(&self, host: &DriverHost, unit: &Unit, own: Option<Account>) -> Option<Account> {
+        let own = Account { names: None, ..own? };
+        match host.separates_users && unit.user.is_none() {
+            true => Some(Account { uid: Podman::FIRST_USER, gid: Podman::FIRST_USER, ..own }),
+            false => Some(own),
+        }
+    }
+
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+        order::order(host, launch)
+    }
+
+    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+        let secrets = secrets_of(order)?;
+        let container = sandbox::settings(order).map_err(ExecError::Sandbox)?;
+        // Podman needs the agent's privileges, and more memory than the container may have.
+        monitor_main(home, supervisor, || Ok(()), async |monitor| run::run(monitor, order, home, container, secrets).await)
+    }
+
+    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+        let done = sandbox::settings(order).and_then(|container| enter::enter(&container, home, task));
+        done.unwrap_or_else(|error| fail(&error))
+    }
+
+    fn clean_up(&self, order: &RunOrder, home: &ReplicaHome) {
+        let Ok(ContainerOrder { podman, name, .. }) = sandbox::settings(order) else { return };
+        let remove = |record: &str, words: &[&str]| {
+            let record = home.root().join(record);
+            let Ok(names) = fs::read_to_string(&record) else { return };
+            if podman.is_set_up()
+                && let Err(error) = run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT)
+            {
+                tracing::warn!(replica = %order.replica, %error, "Podman may keep a part of its container");
+            }
+            let _ = fs::remove_file(record);
+        };
+        remove(CREATED, &["rm", "--force", "--ignore", "--time=0"]);
+        remove(SECRETS, &["secret", "rm"]);
+        let _ = fs::remove_file(run::variables_file(&podman, &name));
+    }
+
+    fn tidy(&self, host: &DriverHost) {
+        NodeImage::unload_unused(host);
+    }
+
+    fn shut_down(&self, home: &Home) {
+        Podman::remove(home);
+    }
+}

@@ -1,0 +1,186 @@
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use icefield_spec::{
+    Bytes, Container, ContainerMount, Image, Limit, LimitedResource, Run, Stop, StopSignal, StopTarget,
+};
+use rustix::process::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
+
+use crate::driver::exec::expanded;
+use crate::driver::sandbox::resolver::Resolver;
+use crate::driver::sandbox::{
+    self, ENDPOINTS, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_folder, text,
+};
+use crate::driver::{DriverHost, DriverOrder, Launch, NotStarted, built_closure};
+
+/// The settings of one run of a container.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ContainerOrder {
+    pub(super) podman: Podman,
+    /// The container's name, which no other run has.
+    pub(super) name: String,
+    /// The options of `podman run`, except those for the network, the variables and the control groups.
+    pub(super) options: Vec<String>,
+    /// The image, or `--rootfs` with a folder. The program's arguments follow.
+    pub(super) image: Vec<String>,
+    /// The container's own network, if it has one.
+    pub(super) network: Option<ContainerNetwork>,
+    pub(super) stop: Stop,
+    pub(super) nice: u8,
+}
+
+/// The network of a container that does not share that of its node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ContainerNetwork {
+    pub(super) forwards: Vec<Forward>,
+    pub(super) resolver: Option<Resolver>,
+    /// The command line of the shim.
+    pub(super) shim: Vec<String>,
+}
+
+/// The file system and the program of a container.
+struct Root {
+    image: Vec<String>,
+    arguments: Vec<String>,
+    options: Vec<String>,
+    stop_signal: StopSignal,
+    closure: Option<PathBuf>,
+}
+
+pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    let Run::Container(container) = &launch.unit.run else { return Err(NotStarted::for_good("it is no container")) };
+    let podman = Podman::find(&host.home).ok_or_else(|| {
+        NotStarted::for_now("somebody has deleted Podman's folder in memory; restart the agent")
+    })?;
+    let mut root = match container.image {
+        Image::Nix { .. } => closure_root(host, launch, container, &podman)?,
+        _ => image_root(host, launch, container)?,
+    };
+    // The whole command is given as the entry point, so that Podman adds nothing of the image's own.
+    let program = serde_json::Value::from(root.arguments.drain(..1).collect::<Vec<_>>());
+    let mut options = vec![format!("--entrypoint={program}"), format!("--hostname={}", host_name(launch))];
+    options.extend(root.options);
+    options.extend(container.init.then(|| "--init".to_owned()));
+    options.extend(user_options(host, launch, container));
+    options.extend(process_options(launch)?);
+    options.extend(mount_options(host, launch, container)?);
+    let network = (!container.host_network).then(|| ContainerNetwork {
+        forwards: forwards(launch),
+        resolver: Resolver::of(host, launch),
+        shim: host.shim.iter().map(|word| text(Path::new(word))).collect(),
+    });
+    let settings = ContainerOrder {
+        podman,
+        name: format!("{}-{}", launch.id.file_name(), launch.run),
+        options,
+        image: [root.image, root.arguments].concat(),
+        network,
+        // Images are made for a signal to their first process alone.
+        stop: launch.unit.stop.unwrap_or(Stop { signal: root.stop_signal, to: StopTarget::Main }),
+        nice: launch.unit.process.nice,
+    };
+    sandbox::order(launch, root.closure, Bytes::new(0), &settings)
+}
+
+fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, NotStarted> {
+    let image = NodeImage::of(host, launch.unit, launch.system)?;
+    let settings = image.settings().map_err(NotStarted::for_now)?;
+    // A volume that nobody has declared would be lost at the next start anyway.
+    let volumes = if launch.unit.process.read_only_root { "tmpfs" } else { "ignore" };
+    Ok(Root {
+        image: vec!["--pull=never".into(), format!("--image-volume={volumes}"), image.tag()],
+        arguments: settings.arguments(launch, container)?,
+        options: Vec::new(),
+        stop_signal: settings.stop_signal(),
+        closure: None,
+    })
+}
+
+/// Returns an empty root with the Nix store in it.
+fn closure_root(
+    host: &DriverHost,
+    launch: &Launch<'_>,
+    container: &Container,
+    podman: &Podman,
+) -> Result<Root, NotStarted> {
+    let closure = built_closure(launch.unit, launch.system)?.as_str();
+    let on_node = PathBuf::from(host.nix.physical(closure));
+    let store = |closure: &Path| text(closure.parent().unwrap_or(closure));
+    let mut arguments = ImageSettings::default().arguments(launch, container)?;
+    if arguments[0].contains('/') {
+        arguments[0] = text(&Path::new(closure).join(&arguments[0]));
+    }
+    let mut options = vec![format!("--volume={}:{}:ro", store(&on_node), store(Path::new(closure)))];
+    options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
+    options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
+    let image = vec!["--rootfs".into(), format!("{}:O", podman.folder.join("empty").display())];
+    Ok(Root { image, arguments, options, stop_signal: StopSignal::Term, closure: Some(on_node) })
+}
+
+fn user_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Vec<String> {
+    let mut options = Vec::new();
+    match (launch.account, &container.user) {
+        (Some(account), user) if account.uid == Podman::FIRST_USER => {
+            options.extend(["uid", "gid"].map(|id| format!("--{id}map=0:{}:{}", Podman::FIRST_USER, Podman::USERS)));
+            options.extend(user.iter().map(|user| format!("--user={user}")));
+        }
+        (Some(account), _) if !account.is_root() => options.push(format!("--user={}:{}", account.uid, account.gid)),
+        (_, user) => options.extend(user.iter().map(|user| format!("--user={user}"))),
+    }
+    options.extend(host.separates_users.then(|| "--security-opt=no-new-privileges".to_owned()));
+    options
+}
+
+fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, NotStarted> {
+    let process = &launch.unit.process;
+    let mut options: Vec<String> = process.groups.iter().map(|group| format!("--group-add={group}")).collect();
+    options.extend(process.umask.map(|umask| format!("--umask={umask}")));
+    options.extend(process.capabilities.iter().map(|capability| format!("--cap-add={}", capability.name())));
+    options.extend(process.read_only_root.then(|| "--read-only".to_owned()));
+    if let Some(workdir) = &process.workdir {
+        let workdir = expanded(launch, std::slice::from_ref(workdir))?.concat();
+        options.push(format!("--workdir={}", Path::new("/").join(workdir).display()));
+    }
+    // Podman would set these two higher than the agent's own, which are the operator's.
+    let mut limits = process.limits.clone();
+    for (resource, own) in [(LimitedResource::Nofile, Resource::Nofile), (LimitedResource::Nproc, Resource::Nproc)] {
+        limits.entry(resource).or_insert(getrlimit(own).maximum.map_or(Limit::Unlimited, Limit::AtMost));
+    }
+    for (resource, limit) in limits {
+        crate::shim::check_limit(resource, limit).map_err(NotStarted::for_good)?;
+        let number = if limit == Limit::Unlimited { "-1".to_owned() } else { limit.to_string() };
+        options.push(format!("--ulimit={}={number}:{number}", resource.word()));
+    }
+    Ok(options)
+}
+
+fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
+    let bind = |from: &Path, to: &str, how: &str| format!("--volume={}:{to}:{how}", from.display());
+    let mut options = Vec::new();
+    for volume in launch.unit.volumes.keys() {
+        let folder = launch.volumes.join(volume.as_str());
+        // `U` gives a new volume to the container's user. Later, the program decides who owns what.
+        let is_new = fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_none());
+        let is_on_node = launch.unit.volumes[volume].source.is_host();
+        let how = if is_new && is_on_node { "rw,nosuid,nodev,U" } else { "rw,nosuid,nodev" };
+        let usual = format!("{VOLUMES}/{volume}");
+        options.extend((!container.mounts.contains_key(&usual)).then(|| bind(&folder, &usual, how)));
+    }
+    for (target, mount) in &container.mounts {
+        options.push(match mount {
+            ContainerMount::Volume { volume } => bind(&launch.volumes.join(volume.as_str()), target, "rw,nosuid,nodev"),
+            ContainerMount::Package { package } => {
+                bind(&package_folder(host, package).map_err(NotStarted::for_good)?, target, "ro")
+            }
+            ContainerMount::Node { path, writable } => bind(Path::new(path), target, if *writable { "rw" } else { "ro" }),
+        });
+    }
+    options.extend(launch.unit.files.keys().map(|path| bind(&launch.files.join(path.trim_start_matches('/')), path, "ro")));
+    if !launch.unit.uses.is_empty() {
+        options.push(bind(launch.endpoints, ENDPOINTS, "ro"));
+    }
+    options.extend(container.tmpfs.iter().map(|path| format!("--tmpfs={path}:mode=1777")));
+    options.extend(container.devices.iter().map(|path| format!("--device={path}")));
+    Ok(options)
+}

@@ -1,0 +1,250 @@
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use icefield_spec::{Stop, StopTarget};
+use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
+use tokio::io::unix::AsyncFd;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::hook::NetworkSetup;
+use super::order::ContainerOrder;
+use super::{CREATED, PROCESS, SECRETS};
+use crate::cgroup::{memory_kills, most_tasks, path_for_runtime, with_subgroups};
+use crate::data::ReplicaHome;
+use crate::data::record::{self, Durability};
+use crate::driver::sandbox::{Doing as _, Monitor, MonitorEvent, Podman, delete, run_tool};
+use crate::process::{Process, signal_descendants_of};
+use crate::replica::pidfd;
+use crate::shim::{Outcome, RunOrder, SecretValues, signal_number};
+
+/// The files in the replica's folder to which Podman writes the ids of its `conmon` and of the container's first process.
+const CONMON_PID: &str = "conmon.pid";
+const FIRST_PID: &str = "container.pid";
+
+/// The longest value in a file of variables, in bytes.
+const LONGEST_LINE: usize = 60_000;
+
+/// Runs a container to its end.
+pub(super) async fn run(
+    monitor: &mut Monitor,
+    order: &RunOrder,
+    home: &ReplicaHome,
+    container: ContainerOrder,
+    secrets: SecretValues,
+) -> io::Result<Outcome> {
+    // The paths of sockets must be short.
+    std::env::set_current_dir(home.root())?;
+    [CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
+    if container.nice > 0 {
+        // An agent that already gives way to others cannot give more than it has.
+        let _ = setpriority_process(None, container.nice.into());
+    }
+    let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, order, home)).transpose()?;
+    let mut command = container.podman.command();
+    network.iter().for_each(|network| network.add_global_options(&mut command));
+    command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
+    command.args(["--systemd=false", "--sdnotify=ignore", "--name", &container.name]);
+    command.arg("--conmon-pidfile").arg(home.root().join(CONMON_PID)).arg("--pidfile").arg(home.root().join(FIRST_PID));
+    command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
+    command.args(limit_options(order));
+    add_variables(&mut command, &container, order, secrets)?;
+    command.args(&container.options).args(&container.image);
+
+    fs::write(CREATED, &container.name)?;
+    let podman = monitor.spawn(&mut command, Stdio::null())?;
+    let is_stopped = await_start(monitor, podman, network.as_mut(), &container.podman).await?;
+    delete(&variables_file(&container.podman, &container.name))?;
+    let conmon = read_pid(CONMON_PID)?;
+    let first = first_process(conmon)?;
+    monitor.set_ready()?;
+    let running = RunningContainer { conmon, first, network: network.and_then(|network| network.process()), stop: container.stop };
+    if is_stopped {
+        running.stop();
+    }
+    running.await_end(monitor, order).await
+}
+
+/// Waits until Podman has started the container. Returns true if the container was asked to end meanwhile.
+async fn await_start(
+    monitor: &mut Monitor,
+    child: Pid,
+    mut network: Option<&mut NetworkSetup<'_>>,
+    podman: &Podman,
+) -> io::Result<bool> {
+    let deadline = Instant::now() + Podman::TIMEOUT;
+    let mut is_stopped = false;
+    let status = loop {
+        if let Some(status) = monitor.status(child) {
+            break status;
+        }
+        tokio::select! {
+            event = monitor.next(Some(deadline)) => match event? {
+                MonitorEvent::Deadline => return Err(io::Error::other("Podman has not started it in two minutes")),
+                // A Podman that is interrupted leaves more behind.
+                MonitorEvent::Stop => is_stopped = true,
+                MonitorEvent::Changed | MonitorEvent::Reload(_) => {}
+            },
+            hook = NetworkSetup::hook_calls(network.as_deref()) => {
+                if let Some(network) = &mut network {
+                    network.connect(hook?, &podman.path).await?;
+                }
+            }
+        }
+    };
+    match status.exit_status() {
+        Some(0) => Ok(is_stopped),
+        Some(_) => Err(io::Error::other(reason(&monitor.console.last_line()))),
+        None => Err(io::Error::other("Podman was killed while it started the container")),
+    }
+}
+
+/// Returns the part of an error of Podman that means something to a user.
+fn reason(line: &str) -> String {
+    let line = line.trim_start_matches("Error: ");
+    let line = line.rsplit_once("unable to start container process: ").map_or(line, |(_, cause)| cause);
+    let line = line.split_once(": OCI runtime attempted").map_or(line, |(cause, _)| cause);
+    format!("cannot start the container: {}", line.trim_start_matches("exec: "))
+}
+
+fn limit_options(order: &RunOrder) -> Vec<String> {
+    let Some(parent) = path_for_runtime(&order.groups) else { return Vec::new() };
+    // The replica's group has the limit already. But programs such as Java look for it in the container's own group.
+    let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
+    options.push(format!("--memory={}", order.memory.get()));
+    options.extend(most_tasks().map(|tasks| format!("--pids-limit={tasks}")));
+    options
+}
+
+/// Returns the file in memory from which Podman reads the variables of the container `name`.
+pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
+    podman.memory.join(format!("{name}.env"))
+}
+
+/// Gives the container its variables. They must be neither on Podman's command line, which everybody can read, nor in its
+/// environment, where they would steer Podman itself.
+fn add_variables(
+    command: &mut Command,
+    container: &ContainerOrder,
+    order: &RunOrder,
+    secrets: SecretValues,
+) -> io::Result<()> {
+    let path = variables_file(&container.podman, &container.name);
+    let write = |text: &str| {
+        let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
+        file.write_all(text.as_bytes())
+    };
+    let plain = order.program.environment.iter().map(|(name, value)| (name, value.as_str()));
+    let mut lines = Zeroizing::new(String::new());
+    let mut stored = String::new();
+    for (number, (name, value)) in plain.chain(secrets.iter().map(|(name, value)| (name, value.as_str()))).enumerate() {
+        if value.len() <= LONGEST_LINE && !value.contains(['\n', '\r']) {
+            lines.extend([name.as_str(), "=", value, "\n"]);
+            continue;
+        }
+        // A line cannot hold it, but a secret of Podman can.
+        let secret = format!("run-{}-{number}", order.run);
+        stored.extend([secret.as_str(), "\n"]);
+        fs::write(SECRETS, &stored)?;
+        write(value)?;
+        let created = run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
+        created.doing(format_args!("give it the variable {name}"))?;
+        command.arg(format!("--secret={secret},type=env,target={name}"));
+    }
+    write(&lines)?;
+    command.arg("--env-file").arg(path);
+    Ok(())
+}
+
+fn read_pid(file: &str) -> io::Result<Pid> {
+    let number = fs::read_to_string(file).doing(format_args!("read {file}"))?.trim().parse().ok();
+    number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman has written no process to {file}")))
+}
+
+/// Opens the container's first process, and records it. Returns `None` if it has ended already.
+fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
+    let pid = read_pid(FIRST_PID)?.as_raw_nonzero().get().unsigned_abs();
+    let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
+    // Another process may have its id by now.
+    if crate::process::lineage(pid).get(1) != Some(&conmon.as_raw_nonzero().get().unsigned_abs()) {
+        return Ok(None);
+    }
+    record::write(PROCESS.as_ref(), &process, Durability::ThisBoot).map_err(io::Error::other)?;
+    Ok(Some(opened))
+}
+
+struct RunningContainer {
+    conmon: Pid,
+    first: Option<AsyncFd<OwnedFd>>,
+    /// The process that provides its network, if one does.
+    network: Option<Pid>,
+    stop: Stop,
+}
+
+impl RunningContainer {
+    async fn await_end(mut self, monitor: &mut Monitor, order: &RunOrder) -> io::Result<Outcome> {
+        let ran_out_of_memory = || memory_kills(&with_subgroups(&order.groups)) > 0;
+        let mut out_of_memory = ran_out_of_memory();
+        let status = loop {
+            if let Some(status) = monitor.status(self.conmon) {
+                break status;
+            }
+            if self.first.is_some() && self.network.is_some_and(|network| monitor.status(network).is_some()) {
+                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+            }
+            tokio::select! {
+                event = monitor.next(None) => match event? {
+                    MonitorEvent::Stop => self.stop(),
+                    MonitorEvent::Reload(signal) => self.signal(signal),
+                    MonitorEvent::Changed | MonitorEvent::Deadline => {}
+                },
+                () = ended(self.first.as_ref()) => {
+                    // In version 1, the count is in the container's own group, which Podman is about to remove.
+                    out_of_memory = ran_out_of_memory();
+                    self.first = None;
+                }
+            }
+        };
+        let outcome = outcome(status, out_of_memory || ran_out_of_memory(), order)?;
+        // conmon has had Podman remove the container.
+        fs::remove_file(CREATED)?;
+        Ok(outcome)
+    }
+
+    fn stop(&self) {
+        let signal = signal_number(self.stop.signal);
+        match self.stop.to {
+            StopTarget::Main => [signal, Signal::CONT].into_iter().for_each(|signal| self.signal(signal)),
+            StopTarget::All => signal_descendants_of(self.conmon, &[signal, Signal::CONT]),
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(first) = &self.first {
+            // It may have just ended.
+            let _ = pidfd_send_signal(first.get_ref(), signal);
+        }
+    }
+}
+
+async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
+    match process {
+        Some(process) => drop(process.readable().await),
+        None => std::future::pending().await,
+    }
+}
+
+fn outcome(conmon: WaitStatus, out_of_memory: bool, order: &RunOrder) -> io::Result<Outcome> {
+    /// The status of conmon if SIGKILL has ended the container. Nearly no other signal ends the first process of a namespace.
+    const KILLED: i32 = 128 + 9;
+    match conmon.exit_status() {
+        Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: order.memory }),
+        Some(KILLED) => Ok(Outcome::Signalled { signal: 9 }),
+        Some(code) => Ok(Outcome::Exited { code, left: None }),
+        None => Err(io::Error::other("Podman's conmon was killed, and the container with it")),
+    }
+}

@@ -1,0 +1,173 @@
+use std::io::{self, Stdout, Write};
+
+/// The most bytes of a line that are looked at.
+const LINE: usize = 1_024;
+/// The most messages that are kept.
+const MESSAGES: usize = 16;
+
+/// The way of a sandbox's output to the log. It notes what the output says about the sandbox itself.
+pub(crate) struct Console<W = Stdout> {
+    log: W,
+    /// True for the serial line of a virtual machine, which ends lines with `\r\n` and carries messages.
+    is_serial: bool,
+    /// The beginning of the current line.
+    line: Vec<u8>,
+    /// The part of the current line that is held back, because the line may be a message.
+    held: Vec<u8>,
+    /// The text that shows that the guest is ready.
+    wanted: Option<String>,
+    has_wanted: bool,
+    messages: Vec<String>,
+    last_line: Vec<u8>,
+    panic: Option<String>,
+}
+
+impl Console {
+    /// The beginning of a line with which Icefield's program in a guest tells the monitor something. Such lines are not logged.
+    pub(crate) const MESSAGE: &str = "icefield-guest: ";
+}
+
+impl<W: Write> Console<W> {
+    pub(super) const fn new(log: W) -> Self {
+        Self {
+            log,
+            is_serial: false,
+            line: Vec::new(),
+            held: Vec::new(),
+            wanted: None,
+            has_wanted: false,
+            messages: Vec::new(),
+            last_line: Vec::new(),
+            panic: None,
+        }
+    }
+
+    /// Treats the output as that of a serial line, and watches for a text in it.
+    pub(crate) fn watch_serial(&mut self, wanted: Option<String>) {
+        self.is_serial = true;
+        self.wanted = wanted;
+    }
+
+    /// True if the wanted text has appeared.
+    pub(crate) const fn has_wanted(&self) -> bool {
+        self.has_wanted
+    }
+
+    /// Returns the messages since the last call, without [`Console::MESSAGE`].
+    pub(crate) fn take_messages(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.messages)
+    }
+
+    /// Returns the last line that is not empty. If a program has failed, it usually says why.
+    pub(crate) fn last_line(&self) -> String {
+        let line = if self.line.trim_ascii().is_empty() { &self.last_line } else { &self.line };
+        String::from_utf8_lossy(line.trim_ascii()).into_owned()
+    }
+
+    /// Returns the reason that the guest's kernel gave for a panic, if it had one.
+    pub(crate) fn panic(&self) -> Option<&str> {
+        self.panic.as_deref()
+    }
+
+    pub(super) fn write(&mut self, bytes: &[u8]) {
+        let mut passed = Vec::with_capacity(bytes.len());
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let start = self.held.len();
+            self.held.extend_from_slice(piece);
+            if self.is_serial {
+                self.held.retain(|byte| *byte != b'\r');
+            }
+            let new = &self.held[start..];
+            self.line.extend_from_slice(&new[..new.len().min(LINE - self.line.len())]);
+            if !self.may_be_message() {
+                passed.append(&mut self.held);
+                self.look_for_wanted();
+            }
+            if piece.ends_with(b"\n") {
+                self.end_line();
+            }
+        }
+        self.pass_on(&passed);
+    }
+
+    /// Passes on the beginning of a line that will never end.
+    pub(super) fn flush(&mut self) {
+        let held = std::mem::take(&mut self.held);
+        self.pass_on(&held);
+    }
+
+    fn pass_on(&mut self, bytes: &[u8]) {
+        // Without a supervisor, the monitor ends anyway.
+        let _: io::Result<()> = self.log.write_all(bytes).and_then(|()| self.log.flush());
+    }
+
+    fn may_be_message(&self) -> bool {
+        let mark = Console::MESSAGE.as_bytes();
+        self.is_serial && self.line.len() < LINE && (self.line.starts_with(mark) || mark.starts_with(&self.line))
+    }
+
+    fn look_for_wanted(&mut self) {
+        if let Some(wanted) = self.wanted.as_ref().filter(|_| !self.has_wanted) {
+            self.has_wanted = String::from_utf8_lossy(&self.line).contains(wanted);
+        }
+    }
+
+    fn end_line(&mut self) {
+        if self.may_be_message() {
+            self.held.clear();
+            if self.messages.len() < MESSAGES {
+                self.messages.push(String::from_utf8_lossy(&self.line[Console::MESSAGE.len()..]).trim().to_owned());
+            }
+        } else if !self.line.trim_ascii().is_empty() {
+            if self.is_serial
+                && let Some((_, reason)) = String::from_utf8_lossy(&self.line).split_once("Kernel panic - not syncing: ")
+            {
+                self.panic.get_or_insert_with(|| reason.trim().to_owned());
+            }
+            std::mem::swap(&mut self.last_line, &mut self.line);
+        }
+        self.line.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const SERIAL: &[u8] = b"ice\r\n\r\nicefield-guest: one\r\n[ 1.0] Kernel panic - not syncing: no init\r\nhost login:";
+
+    proptest! {
+        #[test]
+        fn a_serial_line_means_the_same_however_it_is_cut(size in 1..SERIAL.len()) {
+            let mut console = Console::new(Vec::new());
+            console.watch_serial(Some("login:".into()));
+            SERIAL.chunks(size).for_each(|chunk| console.write(chunk));
+            prop_assert_eq!(console.take_messages(), ["one"]);
+            prop_assert_eq!((console.has_wanted(), console.panic()), (true, Some("no init")));
+            prop_assert_eq!(console.log, b"ice\n\n[ 1.0] Kernel panic - not syncing: no init\nhost login:");
+        }
+
+        #[test]
+        fn the_output_of_a_container_is_not_changed(chunks in any::<Vec<Vec<u8>>>()) {
+            let mut console = Console::new(Vec::new());
+            chunks.iter().for_each(|chunk| console.write(chunk));
+            prop_assert_eq!(console.log, chunks.concat());
+        }
+    }
+
+    #[test]
+    fn a_guest_cannot_fill_the_memory() {
+        let mut console = Console::new(io::sink());
+        console.watch_serial(None);
+        for _ in 0..1_000 {
+            console.write(b"icefield-guest: many\n");
+        }
+        console.write(Console::MESSAGE.as_bytes());
+        for _ in 0..1_000 {
+            console.write(&[b'x'; 1_000]);
+        }
+        assert_eq!((console.messages.len(), console.line.len(), console.held.len()), (MESSAGES, LINE, 0));
+    }
+}

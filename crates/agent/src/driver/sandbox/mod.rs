@@ -1,0 +1,139 @@
+//! The parts that containers and virtual machines share.
+//!
+//! The supervisor of such a replica does not start the program itself, but a [`Monitor`]. That process starts Podman or the
+//! virtual machine, passes output and signals on, and writes to the replica's folder when the program is ready and how it has
+//! ended ([`Progress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
+
+mod console;
+mod image;
+mod monitor;
+pub(crate) mod netlink;
+mod podman;
+mod progress;
+pub(crate) mod resolver;
+mod tool;
+mod user_network;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use icefield_spec::{Bytes, Name, Package, Unit};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::console::Console;
+pub(super) use self::image::{ImageSettings, NodeImage, is_of_missing_package};
+pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
+pub(crate) use self::podman::Podman;
+pub(crate) use self::progress::Progress;
+pub(super) use self::tool::{delete, run_tool, run_tool_on};
+pub(crate) use self::user_network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER};
+pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
+use super::{DriverHost, DriverOrder, Launch, NotStarted};
+use crate::shim::{ProgramOrder, RunOrder};
+
+/// The folder in a sandbox with a folder for each volume.
+pub(crate) const VOLUMES: &str = "/volumes";
+/// The folder in a sandbox with the endpoints of the services that the replica uses.
+pub(crate) const ENDPOINTS: &str = "/run/icefield/endpoints";
+/// The folder in a virtual machine with the replica's files.
+pub(crate) const FILES: &str = "/run/icefield/files";
+
+/// The part of a run's order for a container or a virtual machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SandboxOrder {
+    /// The name of the driver.
+    pub(crate) driver: String,
+    /// True if another program accepts the connections to the replica's ports, and passes them on.
+    pub(crate) forwards_ports: bool,
+    /// The memory that the sandbox itself may use besides that of the unit.
+    pub(crate) overhead: Bytes,
+    /// The rest, which only the driver reads.
+    settings: serde_json::Value,
+}
+
+/// Returns a driver's order for a sandbox. `closure` is the one that must stay in the store while it runs.
+pub(super) fn order(
+    launch: &Launch<'_>,
+    closure: Option<PathBuf>,
+    overhead: Bytes,
+    settings: &impl Serialize,
+) -> Result<DriverOrder, NotStarted> {
+    let sandbox = SandboxOrder {
+        driver: launch.unit.run.driver().to_owned(),
+        forwards_ports: launch.unit.run.published().is_some(),
+        overhead,
+        settings: serde_json::to_value(settings).map_err(NotStarted::for_good)?,
+    };
+    let program = ProgramOrder {
+        program: closure.unwrap_or_default(),
+        arguments: Vec::new(),
+        environment: launch.variables.clone(),
+        folder: launch.home.work(),
+    };
+    Ok(DriverOrder { program, sandbox: Some(sandbox) })
+}
+
+/// Reads the settings that a driver gave to [`order`].
+pub(super) fn settings<T: DeserializeOwned>(order: &RunOrder) -> io::Result<T> {
+    let sandbox = order.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
+    T::deserialize(&sandbox.settings).doing("read the order of its run")
+}
+
+/// Returns the numbers that the ports of a replica have for its program. `on_node` are those that they have on the node.
+pub(crate) fn inner_ports(unit: &Unit, on_node: &BTreeMap<Name, u16>) -> BTreeMap<Name, u16> {
+    let published = |name: &Name| unit.run.published()?.get(name).copied();
+    on_node.iter().map(|(name, number)| (name.clone(), published(name).unwrap_or(*number))).collect()
+}
+
+/// Returns the host name of a replica.
+pub(super) fn host_name(launch: &Launch<'_>) -> String {
+    // With the largest index, the name has the 63 characters that a label may have.
+    format!("{:.52}-{}", launch.id.service.name(), launch.id.index)
+}
+
+/// Returns the folder of a package on this node.
+pub(super) fn package_folder(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
+    let stored = package.stored().ok_or_else(|| io::Error::other("its files are not in the cluster"))?;
+    Ok(host.home.packages().path(stored.base_name()))
+}
+
+/// Returns `path` if it is a regular file. A package can contain a link to any file of the node.
+pub(super) fn regular_file(path: PathBuf) -> io::Result<PathBuf> {
+    match path.symlink_metadata().doing(format_args!("read {}", path.display()))?.is_file() {
+        true => Ok(path),
+        false => Err(io::Error::other(format!("{} is no regular file", path.display()))),
+    }
+}
+
+/// Returns random bytes from the kernel.
+pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns `N` random bytes as hexadecimal digits.
+pub(super) fn random_text<const N: usize>() -> io::Result<String> {
+    Ok(random::<N>()?.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// Returns a path as text. The agent's folder is UTF-8, and so is everything that a spec names.
+pub(super) fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+/// Adds to an error what was being done.
+pub(crate) trait Doing<T> {
+    /// Turns an error into `cannot WHAT: ERROR`.
+    fn doing(self, what: impl Display) -> io::Result<T>;
+}
+
+impl<T, E: Display> Doing<T> for Result<T, E> {
+    fn doing(self, what: impl Display) -> io::Result<T> {
+        self.map_err(|error| io::Error::other(format!("cannot {what}: {error}")))
+    }
+}

@@ -1,0 +1,120 @@
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use icefield_nix::NixConfig;
+use icefield_spec::{Bytes, Closures, Container, Cpu, Image, NixSource, Package};
+
+use super::*;
+
+const CLOSURE: &str = "/nix/store/d8saylrbwdk1qrhr29965vdb9ahx5y0d-icefield-web";
+
+/// Returns a machine whose data and whose Nix store are below `root`, and whose programs are in `/bin`.
+fn host(root: &Path) -> DriverHost {
+    let environment = BTreeMap::from([("PATH".to_owned(), "/bin".to_owned())]);
+    let nix = NixConfig { program: "sh".into(), store: Some(root.to_str().unwrap().to_owned()) };
+    DriverHost::new(Home::new(root), environment, nix, &GuestConfig::default())
+}
+
+fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramOrder, NotStarted> {
+    let unit = Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20));
+    let incarnation = Incarnation {
+        revision: unit.revision(),
+        address: "127.0.0.1".into(),
+        ports: BTreeMap::new(),
+        volumes: None,
+        folder: None,
+        restart: 0,
+    };
+    let launch = Launch {
+        cluster: &"test".parse().unwrap(),
+        id: &"web/0".parse().unwrap(),
+        run: 1,
+        incarnation: &incarnation,
+        unit: &unit,
+        system,
+        variables: &BTreeMap::from([("PORT_HTTP".to_owned(), "8080".to_owned())]),
+        account: None,
+        home: &ReplicaHome::new("/r"),
+        volumes: Path::new("/v"),
+        files: Path::new("/f"),
+        endpoints: Path::new("/e"),
+    };
+    let drivers = Drivers::new(host);
+    Ok(drivers.of(&unit)?.order(&drivers.host, &launch)?.program)
+}
+
+fn words(command: &[&str]) -> Vec<String> {
+    command.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn exec(command: &[&str]) -> Result<ProgramOrder, NotStarted> {
+    order(host(Path::new("/nowhere")), Run::Exec { command: words(command) }, "x86_64-linux")
+}
+
+fn write_program(file: &Path) {
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(file, "#!/bin/sh\n").unwrap();
+    fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+#[test]
+fn a_command_is_expanded_and_found() {
+    let order = exec(&["sh", "-c", "echo ${PORT_HTTP} $$x"]).unwrap();
+    assert_eq!(order.program, Path::new("/bin/sh"));
+    assert_eq!(order.arguments, ["sh", "-c", "echo 8080 $x"]);
+    assert_eq!(order.folder, Path::new("/r/work"));
+    let environment: Vec<&str> = order.environment.keys().map(String::as_str).collect();
+    assert_eq!(environment, ["PATH", "PORT_HTTP"]);
+}
+
+#[test]
+fn what_cannot_run_is_said() {
+    assert_eq!(exec(&["python4"]).unwrap_err(), NotStarted::for_now("python4: no such program in PATH (/bin)"));
+    assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), NotStarted::for_good("its command: unknown variable $NOPE"));
+    let mut bare = host(Path::new("/nowhere"));
+    bare.tool_path = "/nowhere".into();
+    let container = Run::Container(Box::new(Container::new(Image::Registry("nginx".into()))));
+    let refused = order(bare, container, "x86_64-linux").unwrap_err();
+    assert!(!refused.retry && refused.message.contains("needs Podman (Debian: apt install"), "{refused:?}");
+}
+
+#[test]
+fn a_program_comes_from_its_closure_first() {
+    let root = tempfile::tempdir().unwrap();
+    let at = |name: &str| root.path().join(&CLOSURE[1..]).join(name);
+    write_program(&at("bin/sh"));
+    write_program(&at("share/tool"));
+    let order = |command: &[&str], system| {
+        let closures = Closures::from([("x86_64-linux".to_owned(), CLOSURE.parse().unwrap())]);
+        let run = Run::Nix { package: NixSource::Reference("web".into()), command: words(command), closures };
+        order(host(root.path()), run, system)
+    };
+    let ordered = order(&["sh", "$PORT_HTTP"], "x86_64-linux").unwrap();
+    assert_eq!((ordered.program, ordered.arguments), (at("bin/sh"), words(&["sh", "8080"])));
+    assert_eq!(ordered.environment["PATH"], format!("{}:/bin", at("bin").display()));
+    assert_eq!(order(&["share/tool"], "x86_64-linux").unwrap().program, at("share/tool"));
+    assert_eq!(order(&["ls"], "x86_64-linux").unwrap().program, Path::new("/bin/ls"));
+    let missing = order(&["web"], "x86_64-linux").unwrap_err();
+    assert!(missing.retry && missing.message.contains("no such program"), "{missing:?}");
+    let other = order(&["sh"], "aarch64-linux").unwrap_err();
+    assert_eq!(other.message, "it was not built for aarch64-linux; `icefield apply FILE` builds it");
+}
+
+#[test]
+fn a_program_comes_from_its_package_first() {
+    let root = tempfile::tempdir().unwrap();
+    let name = "0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk";
+    let folder = Home::new(root.path()).packages().path(name);
+    write_program(&folder.join("bin/sh"));
+    write_program(&folder.join("tool"));
+    let order = |program: &str| {
+        let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
+        order(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
+    };
+    for (program, file) in [("sh", folder.join("bin/sh")), ("tool", folder.join("tool")), ("ls", "/bin/ls".into())] {
+        assert_eq!(order(program).unwrap().program, file);
+    }
+    let own = order("./tool").unwrap();
+    assert_eq!((own.program, &own.folder), (folder.join("./tool"), &folder));
+    assert!(order("./missing").is_err());
+}

@@ -1,0 +1,69 @@
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use icefield_plan::{NodePlan, ReplicaId};
+use icefield_spec::{Name, ReplicaContext, Run, ServiceName, ServiceRef, Unit};
+
+use crate::core::Incarnation;
+use crate::data::Home;
+use crate::driver::sandbox;
+use crate::files;
+
+/// The folders of a replica on its node, and what its program sees of them.
+pub(super) struct ReplicaPaths {
+    pub(super) endpoints: PathBuf,
+    pub(super) volumes: PathBuf,
+    pub(super) files: PathBuf,
+    package: Option<PathBuf>,
+    is_sandboxed: bool,
+    /// The numbers of its ports in its own network, if it has one.
+    inner_ports: Option<BTreeMap<Name, u16>>,
+}
+
+impl ReplicaPaths {
+    pub(super) fn of(home: &Home, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
+        let files = match files::contain_secrets(unit) {
+            true => home.private_of(id).join("files"),
+            false => home.replica(id).files(),
+        };
+        let package = match &unit.run {
+            Run::Package { package, .. } => package.stored().map(|path| home.packages().path(path.base_name())),
+            _ => None,
+        };
+        Self {
+            endpoints: home.endpoints_for(&id.service),
+            volumes: home.volumes_used(id, unit.once, incarnation),
+            files,
+            package,
+            is_sandboxed: unit.run.is_sandboxed(),
+            inner_ports: unit.run.published().map(|_| sandbox::inner_ports(unit, &incarnation.ports)),
+        }
+    }
+
+    /// Returns the facts for the replica's variables and templates, as its program sees them.
+    pub(super) fn context<'a>(
+        &'a self,
+        plan: &'a NodePlan,
+        id: &'a ReplicaId,
+        uses: &'a BTreeMap<ServiceRef, ServiceName>,
+        incarnation: &'a Incarnation,
+    ) -> ReplicaContext<'a> {
+        let seen = |on_node: &'a Path, inside| if self.is_sandboxed { inside } else { on_node.to_str().unwrap_or_default() };
+        ReplicaContext {
+            cluster: &plan.cluster,
+            service: &id.service,
+            uses,
+            index: id.index,
+            node: &plan.node,
+            // A network of its own does not have the node's address.
+            address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },
+            revision: &incarnation.revision,
+            ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),
+            endpoints: seen(&self.endpoints, sandbox::ENDPOINTS),
+            package: self.package.as_deref().and_then(Path::to_str),
+            volumes: seen(&self.volumes, sandbox::VOLUMES),
+            files: seen(&self.files, sandbox::FILES),
+            credentials: None,
+        }
+    }
+}

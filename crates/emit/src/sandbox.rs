@@ -1,0 +1,41 @@
+//! The settings of containers and virtual machines that files for Nix and systemd can express. Such a container pulls its image
+//! itself, and shares the network of its node.
+
+use icefield_spec::{Container, Image, Microvm, VmSettings};
+
+/// Returns the name of a container's image, with its digest if that was pinned. It is empty for an image that no registry has.
+pub(crate) fn image(container: &Container) -> String {
+    match (&container.image, &container.stored) {
+        (Image::Registry(name), Some(stored)) if !name.contains('@') => format!("{name}@{}", stored.digest),
+        (Image::Registry(name), _) => name.clone(),
+        _ => String::new(),
+    }
+}
+
+/// Returns the first setting of a container that these files cannot express.
+pub(crate) fn unwritable_of_container(container: &Container) -> Option<&'static str> {
+    first([
+        (!matches!(container.image, Image::Registry(_)), "an image that is in no registry"),
+        (container.vm.is_some(), "isolation = \"vm\""),
+        (container.credentials.is_some(), "credentials"),
+        (container.entrypoint.is_some(), "an entrypoint"),
+        (!container.publish.is_empty(), "published ports"),
+        (!container.mounts.is_empty() || !container.tmpfs.is_empty(), "mounts"),
+        (!container.devices.is_empty(), "devices"),
+    ])
+}
+
+/// Returns the first setting of a virtual machine that these files cannot express.
+pub(crate) fn unwritable_of_microvm(machine: &Microvm) -> Option<&'static str> {
+    first([
+        (machine.kernel.is_some(), "a kernel of its own"),
+        (machine.nixpkgs.is_some(), "a nixpkgs of its own"),
+        (!machine.cmdline.is_empty(), "a cmdline"),
+        (!machine.publish.is_empty(), "published ports"),
+        (VmSettings { boot_timeout: None, ..machine.vm } != VmSettings::default(), "a vmm or vcpus"),
+    ])
+}
+
+fn first<const N: usize>(settings: [(bool, &'static str); N]) -> Option<&'static str> {
+    settings.into_iter().find(|(is_declared, _)| *is_declared).map(|(_, setting)| setting)
+}

@@ -1,0 +1,40 @@
+use icefield_agent::Agent;
+use icefield_spec::{Run, Spec, Unit};
+
+use crate::building::NixArguments;
+use crate::command_error::CommandError;
+use crate::guest_arguments::GuestArguments;
+use crate::environment::variable;
+
+/// Removes the services and jobs from `spec` that this machine lacks a program for. Returns a line about each.
+///
+/// # Errors
+/// Nothing would be left, or the others need them.
+pub(super) fn leave_out_unrunnable(spec: &mut Spec, nix: &NixArguments) -> Result<Vec<String>, CommandError> {
+    let path = variable("PATH").unwrap_or_default();
+    let drivers = Agent::drivers_here(&path.to_string_lossy(), nix.config(), &GuestArguments::from_environment().config());
+    let lacks = |unit: &Unit| {
+        // NixOS modules depend on the options of the agents. Placement says so.
+        let own = Some(unit.run.driver()).filter(|_| !unit.run.is_node_wide());
+        let nix = unit.run.closures().filter(|_| own.is_some()).map(|_| "nix");
+        own.into_iter().chain(nix).find(|needed| !drivers.iter().any(|driver| driver == needed)).and_then(Run::needs_of_driver)
+    };
+    let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
+    let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
+    let missing: Vec<_> = units.filter_map(|(name, unit)| Some((name, lacks(unit)?))).collect();
+    if missing.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut rest = spec.clone();
+    for (name, _) in &missing {
+        rest.services.remove(*name);
+        rest.jobs.remove(*name);
+    }
+    if (rest.services.is_empty() && rest.jobs.is_empty()) || !rest.inspect().problems.is_empty() {
+        let error = CommandError::new("this machine cannot run what the file declares");
+        return Err(missing.iter().fold(error, |error, (name, needs)| error.cause(format!("{name} needs {needs}"))));
+    }
+    let lines = missing.iter().map(|(name, needs)| format!("{name} is left out: it needs {needs}")).collect();
+    *spec = rest;
+    Ok(lines)
+}

@@ -1,0 +1,148 @@
+//! The documents of the OCI image specification, which Docker's formats share, and the way from them to the layers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use icefield_cache::{Hash, LARGEST_PACKAGE};
+use icefield_spec::{ImageFiles, ImageReference, StoredImage};
+use serde::Deserialize;
+
+use super::store::ImageStore;
+
+/// The largest manifest or configuration, in bytes.
+pub(super) const LARGEST_DOCUMENT: u64 = 4 << 20;
+/// The deepest nesting of indexes.
+const DEEPEST: u32 = 3;
+
+/// A registry or a folder that has the parts of an image. Nothing that it gives is trusted.
+pub(super) trait Blobs {
+    /// Returns the manifest or the index with this digest.
+    fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>>;
+    /// Writes a layer or a configuration to a new file. It stops after the size that `blob` has.
+    fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()>;
+}
+
+/// A reference to a part of an image.
+#[derive(Debug, Deserialize)]
+pub(super) struct Descriptor {
+    pub(super) digest: String,
+    pub(super) size: u64,
+    platform: Option<Platform>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Platform {
+    architecture: String,
+    os: String,
+}
+
+/// An index with the manifests for several platforms, or the manifest for one.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+enum Document {
+    Index { manifests: Vec<Descriptor> },
+    Manifest { config: Descriptor, layers: Vec<Descriptor> },
+}
+
+impl Platform {
+    /// True if nodes with this system type of Nix can run the image.
+    pub(super) fn suits(&self, system: &str) -> bool {
+        self.os == "linux" && self.architecture == architecture(system)
+    }
+}
+
+/// Returns the name that images have for the processor of a system type such as `x86_64-linux`.
+pub(super) fn architecture(system: &str) -> &str {
+    match system.trim_end_matches("-linux") {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "armv7l" | "armv6l" => "arm",
+        "i686" => "386",
+        "powerpc64le" => "ppc64le",
+        other => other,
+    }
+}
+
+pub(super) fn digest_of(hash: Hash) -> String {
+    format!("sha256:{}", hash.hex())
+}
+
+/// Stores the image whose index or manifest is `top`, for each system of the cluster that it has.
+pub(super) fn store_image(store: &ImageStore<'_>, blobs: &mut dyn Blobs, top: &[u8]) -> io::Result<StoredImage> {
+    let mut systems = BTreeMap::new();
+    for system in store.systems {
+        if let Some(files) = store_for(store, blobs, top, system, 0)? {
+            systems.insert(system.clone(), files);
+        }
+    }
+    store.whole(digest_of(Hash::of(top)), systems)
+}
+
+fn store_for(
+    store: &ImageStore<'_>,
+    blobs: &mut dyn Blobs,
+    document: &[u8],
+    system: &str,
+    depth: u32,
+) -> io::Result<Option<ImageFiles>> {
+    let document = serde_json::from_slice(document);
+    match document.map_err(|_| io::Error::other("its manifest has neither the format of OCI nor Docker's second one"))? {
+        Document::Index { .. } if depth >= DEEPEST => Err(io::Error::other("its indexes nest too deeply")),
+        Document::Index { manifests } => {
+            let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));
+            let Some(chosen) = manifests.iter().find(suits) else { return Ok(None) };
+            check(chosen, LARGEST_DOCUMENT)?;
+            let inner = blobs.manifest(&chosen.digest)?;
+            verify(&chosen.digest, Hash::of(&inner))?;
+            store_for(store, blobs, &inner, system, depth + 1)
+        }
+        Document::Manifest { layers, .. } if layers.len() > ImageFiles::MOST_LAYERS => {
+            Err(io::Error::other(format!("it has more than {} layers", ImageFiles::MOST_LAYERS)))
+        }
+        Document::Manifest { config, layers } => {
+            check(&config, LARGEST_DOCUMENT)?;
+            layers.iter().try_for_each(|layer| check(layer, LARGEST_PACKAGE - 4_096))?;
+            let file = store.scratch()?;
+            let text = file.path().join("config");
+            blobs.copy(&config, &text)?;
+            if !suits(&text, system)? {
+                return Ok(None);
+            }
+            let config = store.blob(Some(&config.digest), |to| std::fs::rename(&text, to))?;
+            let layers = layers.iter().map(|layer| store.blob(Some(&layer.digest), |to| blobs.copy(layer, to)));
+            Ok(Some(ImageFiles { config, layers: layers.collect::<io::Result<_>>()? }))
+        }
+    }
+}
+
+/// True if the configuration in a file is that of an image for `system`.
+pub(super) fn suits(config: &Path, system: &str) -> io::Result<bool> {
+    let text = super::layout::read_document(config)?;
+    let platform = serde_json::from_slice::<Platform>(&text);
+    Ok(platform.map_err(|_| io::Error::other("it is no image of a container"))?.suits(system))
+}
+
+/// Checks that a digest can be a part of a path, and that the size is at most `largest`.
+fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
+    if !ImageReference::is_digest(&descriptor.digest) {
+        return Err(io::Error::other("its manifest has a digest that is not one of SHA-256"));
+    }
+    match descriptor.size <= largest {
+        true => Ok(()),
+        false => Err(io::Error::other(format!(
+            "its part {} has {} MiB, and the most is {} MiB",
+            descriptor.digest,
+            descriptor.size >> 20,
+            largest >> 20
+        ))),
+    }
+}
+
+/// Checks that something with the hash `found` is what `digest` stands for.
+pub(super) fn verify(digest: &str, found: Hash) -> io::Result<()> {
+    match digest_of(found) {
+        found if found == digest => Ok(()),
+        found => Err(io::Error::other(format!("what was sent as {digest} has the digest {found}"))),
+    }
+}

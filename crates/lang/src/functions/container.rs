@@ -1,0 +1,209 @@
+use std::collections::BTreeMap;
+
+use icefield_spec::{Container, ContainerMount, Dockerfile, Image, Name, Run};
+
+use super::microvm::{VM_PARAMETERS, vm_settings};
+use super::run::command;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::component::Component;
+use crate::docs::{FunctionDoc, optional, optional_positional, positional};
+use crate::loader::{resolve, resolve_folder};
+
+pub(crate) static CONTAINER: Function = Function {
+    doc: FunctionDoc {
+        name: "container",
+        summary: "Runs a container. `icefield apply` pulls or builds its image, pins the digest, and gives it to the cluster. \
+                  Limits, a read-only root and the working folder are in process().",
+        parameters: &[
+            positional(
+                "image",
+                "\"docker.io/library/nginx:1.29\"",
+                "The image: its name in a registry, archive(), dockerfile(), or nix() for a closure without an image.",
+            ),
+            optional_positional("command", "[\"nginx\"]", "[]", "The command, instead of the image's own."),
+            optional("entrypoint", "[\"/bin/sh\", \"-c\"]", "None", "The entry point, instead of the image's own."),
+            optional("user", "\"1000:1000\"", "None", "The user within the container, instead of the image's own."),
+            optional(
+                "publish",
+                "{\"http\": 80}",
+                "{}",
+                "The numbers of the service's ports within the container, if they are not those on the node.",
+            ),
+            optional("network", "\"host\"", "\"own\"", "\"own\", or \"host\" for the network of the node."),
+            optional(
+                "mounts",
+                "{\"/var/lib/data\": \"data\"}",
+                "{}",
+                "Folders by their path in the container: the name of a volume, folder(), fetch() or node_path().",
+            ),
+            optional("tmpfs", "[\"/tmp\"]", "[]", "Empty folders in memory."),
+            optional("devices", "[\"/dev/fuse\"]", "[]", "Devices of the node. The service needs user = \"root\"."),
+            optional("init", "True", "False", "Start a small init first, which passes signals on and reaps orphans."),
+            optional(
+                "credentials",
+                "secret(\"registry\")",
+                "None",
+                "A secret with the login for the registry, as `podman login --authfile` writes it.",
+            ),
+            optional("isolation", "\"vm\"", "\"namespaces\"", "\"vm\" gives each replica a virtual machine of its own."),
+            VM_PARAMETERS[0],
+            VM_PARAMETERS[1],
+            VM_PARAMETERS[2],
+            optional(
+                "snapshot",
+                "True",
+                "False",
+                "Resume a snapshot of the booted kernel. Replicas on a node then share the layout of its memory.",
+            ),
+        ],
+        example: "container(\"docker.io/library/nginx:1.29\", publish = {\"http\": 80})",
+    },
+    call: |call| Outcome::component(container(call).map(|container| Component::Run(Run::Container(container)))),
+};
+
+pub(crate) static DOCKERFILE: Function = Function {
+    doc: FunctionDoc {
+        name: "dockerfile",
+        summary: "An image for container() that `podman build` makes, on the machine that runs `icefield apply`.",
+        parameters: &[
+            positional("context", "\"app\"", "The folder with the build's files, relative to the file that calls this."),
+            optional(
+                "file",
+                "\"app/Dockerfile.prod\"",
+                "None",
+                "The instructions, if they are not in `Containerfile` or `Dockerfile` of that folder.",
+            ),
+            optional("target", "\"release\"", "None", "The stage to build, if not the last one."),
+            optional("args", "{\"VERSION\": \"1.2\"}", "{}", "The values of the build's arguments."),
+        ],
+        example: "container(dockerfile(\"app\"))",
+    },
+    call: |call| {
+        let from = call.site.call.filename().to_owned();
+        let context = call.field("context", |arg| {
+            let path = arg.text()?;
+            resolve_folder(&from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+        });
+        let file = call.field("file", |arg| file_beside(arg, &from));
+        let target = call.field("target", |arg| arg.text());
+        let args = call.field_or("args", Vec::new(), |arg| arg.entries(|_, value| value.text()));
+        let context = context.filter(|_| call.broken.is_empty());
+        let built = context.map(|context| Dockerfile { context, file, target, args: args.into_iter().collect() });
+        Outcome::component(built.map(|built| Component::Image(Image::Dockerfile(built))))
+    },
+};
+
+pub(crate) static ARCHIVE: Function = Function {
+    doc: FunctionDoc {
+        name: "archive",
+        summary: "An image for container() in a file, as `podman save`, `docker save` or Nix's `dockerTools` write it.",
+        parameters: &[positional("path", "\"app.tar\"", "The file, relative to the file that calls this.")],
+        example: "container(archive(\"app.tar\"))",
+    },
+    call: |call| {
+        let from = call.site.call.filename().to_owned();
+        let path = call.field("path", |arg| file_beside(arg, &from));
+        Outcome::component(path.map(|archive| Component::Image(Image::Archive { archive })))
+    },
+};
+
+pub(crate) static NODE_PATH: Function = Function {
+    doc: FunctionDoc {
+        name: "node_path",
+        summary: "A file or folder of the node, for the mounts of container(). The service needs user = \"root\".",
+        parameters: &[
+            positional("path", "\"/var/log\"", "Its path on the node."),
+            optional("writable", "True", "False", "Let the container change it."),
+        ],
+        example: "mounts = {\"/node/log\": node_path(\"/var/log\")}",
+    },
+    call: |call| {
+        let path = call.field("path", |arg| arg.text());
+        let writable = call.field_or("writable", false, |arg| arg.flag());
+        Outcome::component(path.map(|path| Component::Mount(ContainerMount::Node { path, writable })))
+    },
+};
+
+fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
+    let image = call.field("image", image);
+    let own_command = call.field("command", command);
+    let entrypoint = call.field("entrypoint", command);
+    let user = call.field("user", |arg| arg.text());
+    let publish = call.field_or("publish", BTreeMap::new(), published);
+    let host_network = call.field_or("network", false, |arg| arg.choice(&[("own", false), ("host", true)]));
+    let mounts = call.field_or("mounts", Vec::new(), |arg| arg.entries(|_, value| mount(value)));
+    let tmpfs = call.field_or("tmpfs", Vec::new(), |arg| arg.items(|item| item.text()));
+    let devices = call.field_or("devices", Vec::new(), |arg| arg.items(|item| item.text()));
+    let init = call.field_or("init", false, |arg| arg.flag());
+    let credentials = call.field("credentials", |arg| arg.component("made by secret()", super::secret::secret));
+    let is_vm = call.field_or("isolation", false, |arg| arg.choice(&[("namespaces", false), ("vm", true)]));
+    let mut vm = vm_settings(call);
+    vm.snapshot = call.field_or("snapshot", false, |arg| arg.flag());
+    if !is_vm && call.broken.is_empty() {
+        for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
+            let help = "add isolation = \"vm\", or leave it out";
+            call.field(name, |arg| arg.refuse::<()>(format!("{name} is for a virtual machine"), help.to_owned()));
+        }
+    }
+    let (image, command) = image.filter(|_| call.broken.is_empty())?;
+    Some(Box::new(Container {
+        command: own_command.unwrap_or(command),
+        entrypoint,
+        user,
+        host_network,
+        publish,
+        mounts: mounts.into_iter().collect(),
+        tmpfs: tmpfs.into_iter().collect(),
+        devices: devices.into_iter().collect(),
+        init,
+        vm: is_vm.then_some(vm),
+        credentials,
+        ..Container::new(image)
+    }))
+}
+
+/// Reads an image, and the command that comes with a closure.
+fn image(arg: &Arg<'_, '_>) -> Option<(Image, Vec<String>)> {
+    if let Some(name) = arg.value().unpack_str() {
+        return Some((Image::Registry(name.to_owned()), Vec::new()));
+    }
+    arg.component("the name of an image, or made by archive(), dockerfile() or nix()", |component| match component {
+        Component::Image(image) => Some((image, Vec::new())),
+        Component::Run(Run::Nix { package, command, .. }) => Some((Image::Nix { nix: package }, command)),
+        _ => None,
+    })
+}
+
+fn mount(arg: &Arg<'_, '_>) -> Option<ContainerMount> {
+    match arg.value().unpack_str() {
+        Some(path) if path.starts_with(['/', '.']) => {
+            let function = if path.starts_with('/') { "node_path" } else { "folder" };
+            arg.refuse("a text here is the name of a volume", format!("write {function}({path:?})"))
+        }
+        Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
+        None => arg.component("the name of a volume, or made by folder(), fetch() or node_path()", |made| match made {
+            Component::Package(package) => Some(ContainerMount::Package { package }),
+            Component::Mount(mount) => Some(mount),
+            _ => None,
+        }),
+    }
+}
+
+/// Reads the numbers that ports have within a container or a virtual machine.
+pub(super) fn published(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
+    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.whole(1, u16::MAX.into())))?;
+    Some(entries.into_iter().map(|(_, port)| port).collect())
+}
+
+/// Reads the path of a file, which is relative to the file `from`. Returns it relative to the folder of the first file.
+pub(super) fn file_beside(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
+    let path = arg.text()?;
+    resolve(from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+}
+
+fn refuse_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
+    let help = "name something in the folder of the first file, or below it";
+    arg.refuse::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
+}

@@ -1,0 +1,87 @@
+use std::collections::BTreeMap;
+
+use icefield_spec::{Microvm, Package, Run, VmSettings, Vmm};
+
+use super::container::{file_beside, published};
+use super::module::nix_module;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::component::Component;
+use crate::docs::{FunctionDoc, ParameterDoc, optional, optional_positional};
+
+/// The parameters that [`vm_settings`] reads.
+pub(super) const VM_PARAMETERS: [ParameterDoc; 3] = [
+    optional("vmm", "\"firecracker\"", "\"qemu\"", "The program that runs the virtual machine: \"qemu\" or \"firecracker\"."),
+    optional("vcpus", "2", "None", "The number of virtual processors; by default the service's cpu, rounded up."),
+    optional("boot_timeout", "\"30s\"", "\"2m\"", "The longest time until the guest is ready."),
+];
+
+pub(crate) static MICROVM: Function = Function {
+    doc: FunctionDoc {
+        name: "microvm",
+        summary: "Runs a virtual machine with a system of its own: NixOS modules, or any kernel with a root file system. Its \
+                  memory is that of the service, and its console is the log.",
+        parameters: &[
+            optional_positional("modules", "[nix_file(\"guest.nix\")]", "[]", "The NixOS modules of the guest."),
+            optional("nixpkgs", "\"github:NixOS/nixpkgs/nixos-26.05\"", "None", "The nixpkgs for the modules."),
+            optional("kernel", "\"vmlinuz\"", "None", "The kernel: a file, or fetch()."),
+            optional("initrd", "\"initrd.img\"", "None", "The initial file system in memory: a file, or fetch()."),
+            optional(
+                "root",
+                "\"root.ext4\"",
+                "None",
+                "The root file system: a file with a raw disk, folder(), or fetch(). Each start gets a fresh copy.",
+            ),
+            optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Further words for the kernel's command line."),
+            optional("ready", "\"login:\"", "\"icefield: ready\"", "The text on the console that shows that the guest is ready."),
+            optional(
+                "publish",
+                "{\"http\": 80}",
+                "{}",
+                "The numbers of the service's ports within the guest, if they are not those on the node.",
+            ),
+            VM_PARAMETERS[0],
+            VM_PARAMETERS[1],
+            VM_PARAMETERS[2],
+        ],
+        example: "microvm([nix_file(\"guest.nix\")], publish = {\"http\": 80})",
+    },
+    call: |call| {
+        let from = call.site.call.filename().to_owned();
+        let machine = Microvm {
+            modules: call.field_or("modules", Vec::new(), |arg| arg.items(nix_module)),
+            nixpkgs: call.field("nixpkgs", |arg| arg.text()),
+            kernel: call.field("kernel", |arg| boot_file(arg, &from)),
+            initrd: call.field("initrd", |arg| boot_file(arg, &from)),
+            root: call.field("root", |arg| boot_file(arg, &from)),
+            cmdline: call.field_or("cmdline", String::new(), |arg| arg.text()),
+            ready: call.field("ready", |arg| arg.text()),
+            publish: call.field_or("publish", BTreeMap::new(), published),
+            vm: vm_settings(call),
+            ..Microvm::default()
+        };
+        Outcome::component(call.broken.is_empty().then(|| Component::Run(Run::Microvm(Box::new(machine)))))
+    },
+};
+
+/// Reads the [`VM_PARAMETERS`].
+pub(super) fn vm_settings(call: &mut Call<'_, '_>) -> VmSettings {
+    VmSettings {
+        vmm: call.field_or("vmm", Vmm::default(), |arg| arg.choice(&Vmm::ALL)),
+        vcpus: call.field("vcpus", |arg| arg.whole(1, VmSettings::MOST_VCPUS.into())),
+        boot_timeout: call.field("boot_timeout", |arg| arg.millis()),
+        snapshot: false,
+    }
+}
+
+/// Reads a kernel, an initrd or a root. A path is relative to the file `from`.
+fn boot_file(arg: &Arg<'_, '_>, from: &str) -> Option<Package> {
+    if arg.value().unpack_str().is_some() {
+        return file_beside(arg, from).map(|path| Package::File { path });
+    }
+    arg.component("the path of a file, or made by folder() or fetch()", |component| match component {
+        Component::Package(package) => Some(package),
+        _ => None,
+    })
+}

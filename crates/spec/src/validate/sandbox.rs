@@ -1,0 +1,233 @@
+//! Checks of containers and virtual machines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Check;
+use super::syntax::is_variable;
+use crate::{
+    Bytes, Container, ContainerMount, Image, ImageFiles, ImageReference, Microvm, Name, Package, StoredImage,
+    SystemUser, Unit, VmSettings, Vmm,
+};
+
+/// The most mounts, folders in memory and devices of a container, of each kind.
+const MOST_MOUNTS: usize = 64;
+/// The most volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
+const MOST_DISKS: usize = 12;
+/// The least memory in which a container starts, and in which Linux boots.
+const CONTAINER_MEMORY: Bytes = Bytes::new(16 << 20);
+const VM_MEMORY: Bytes = Bytes::new(64 << 20);
+/// The longest addition to a kernel's command line, in bytes. The whole line has at most 2,048.
+const LONGEST_CMDLINE: usize = 1_500;
+
+impl Check<'_> {
+    pub(super) fn container(&mut self, path: &str, unit: &Unit, container: &Container) {
+        let at = format!("{path}.run");
+        self.image(&at, container);
+        let entrypoint = container.entrypoint.as_deref().unwrap_or_default();
+        let words = [entrypoint, &container.command].concat();
+        if !words.is_empty() || container.entrypoint.is_some() || matches!(container.image, Image::Nix { .. }) {
+            self.command(&at, &words, unit);
+        }
+        self.container_user(&at, unit, container);
+        self.published(&at, unit, &container.publish);
+        if container.host_network && !container.publish.is_empty() {
+            self.report(&at, "a container in the network of its node has no ports to publish").help =
+                Some("leave out publish, and have the program listen on $PORT_NAME; or leave out network".into());
+        }
+        self.container_mounts(&at, unit, container);
+        match &container.vm {
+            Some(vm) => self.container_in_vm(path, unit, container, vm),
+            None if unit.memory < CONTAINER_MEMORY => {
+                self.report(format!("{path}.memory"), format!("no container starts in less than {CONTAINER_MEMORY}"));
+            }
+            None => {}
+        }
+    }
+
+    fn image(&mut self, at: &str, container: &Container) {
+        match &container.image {
+            Image::Registry(name) => {
+                if let Err(error) = name.parse::<ImageReference>() {
+                    self.report(at, error.to_string());
+                }
+            }
+            Image::Archive { archive } => self.beside(at, archive),
+            Image::Dockerfile(dockerfile) => {
+                self.beside(at, &dockerfile.context);
+                dockerfile.file.iter().for_each(|file| self.beside(at, file));
+                if let Some(name) = dockerfile.args.keys().find(|name| !is_variable(name)) {
+                    self.report(at, format!("{name:?} is not the name of an argument of a build"));
+                }
+            }
+            Image::Nix { nix } => self.nix_source(at, nix),
+        }
+        if container.credentials.is_some() && !matches!(container.image, Image::Registry(_)) {
+            self.report(at, "credentials are for an image from a registry").help =
+                Some("leave them out; a build uses the logins of `podman login`".into());
+        }
+        container.stored.iter().for_each(|stored| self.stored_image(at, stored));
+    }
+
+    fn stored_image(&mut self, at: &str, stored: &StoredImage) {
+        let is_whole = |files: &ImageFiles| {
+            files.layers.len() <= ImageFiles::MOST_LAYERS && files.paths().all(crate::StorePath::is_package)
+        };
+        if !ImageReference::is_digest(&stored.digest) || stored.systems.len() > 16 || !stored.systems.values().all(is_whole)
+        {
+            self.report(at, "this is not an image as `icefield build` stores it");
+        }
+    }
+
+    fn container_user(&mut self, at: &str, unit: &Unit, container: &Container) {
+        let Some(user) = &container.user else { return };
+        let is_name = |name: &str| {
+            (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+        };
+        if !user.splitn(2, ':').all(is_name) {
+            self.report(at, format!("{user:?} is not a user")).help =
+                Some("write it like \"nginx\", \"1000\" or \"1000:1000\"".into());
+        }
+        if let Some(own) = unit.user.as_ref().filter(|own| !own.is_root()) {
+            self.report(at, format!("it cannot be both {user} of the image and {own} of the node")).help =
+                Some("leave out the service's user; then the container's users are none of the node's".into());
+        }
+    }
+
+    fn container_mounts(&mut self, at: &str, unit: &Unit, container: &Container) {
+        let Container { mounts, tmpfs, devices, .. } = container;
+        if mounts.len().max(tmpfs.len()).max(devices.len()) > MOST_MOUNTS {
+            self.report(at, format!("it has more than {MOST_MOUNTS} mounts, folders in memory or devices"));
+            return;
+        }
+        let mut taken = BTreeSet::new();
+        for target in mounts.keys().chain(tmpfs).chain(devices) {
+            self.whole_path(at, target);
+            if !taken.insert(target) || unit.files.contains_key(target) {
+                self.report(at, format!("{target} is given twice"));
+            }
+        }
+        let mut reaches_node = !devices.is_empty();
+        for mount in mounts.values() {
+            match mount {
+                ContainerMount::Volume { volume } if !unit.volumes.contains_key(volume) => {
+                    let near = self.suggestion(volume.as_str(), unit.volumes.keys().map(Name::as_str));
+                    self.report(at, format!("the service has no volume {:?}", volume.as_str())).help =
+                        near.or_else(|| Some(format!("declare it: volumes = {{\"{volume}\": volume()}}")));
+                }
+                ContainerMount::Volume { .. } => {}
+                ContainerMount::Package { package } => self.package(at, package),
+                ContainerMount::Node { path, .. } => {
+                    self.whole_path(at, path);
+                    reaches_node = true;
+                }
+            }
+        }
+        if reaches_node && container.vm.is_some() {
+            self.report(at, "a virtual machine can have no files or devices of its node");
+        } else if reaches_node && !unit.user.as_ref().is_some_and(SystemUser::is_root) {
+            self.report(at, "files and devices of the node give a container power over the node").help =
+                Some("say so with user = \"root\" of the service, which the node's operator must allow".into());
+        }
+    }
+
+    /// Reports a path that is not absolute and plain. Podman separates the parts of its options with `:` and `,`.
+    fn whole_path(&mut self, at: &str, path: &str) {
+        let is_plain = |part: &str| {
+            !matches!(part, "" | "." | "..") && !part.contains(|c: char| c.is_control() || ":,\"".contains(c))
+        };
+        let is_root = path == "/";
+        if path.len() > 1_000 || !(is_root || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain))) {
+            self.report(at, format!("{path:?} is not a whole path")).help =
+                Some("write it like \"/var/lib/data\", without ':', ',', '..' and a '/' at its end".into());
+        }
+    }
+
+    fn container_in_vm(&mut self, path: &str, unit: &Unit, container: &Container, vm: &VmSettings) {
+        let at = format!("{path}.run");
+        if container.host_network {
+            self.report(&at, "a virtual machine has a network of its own").help = Some("leave out network".into());
+        }
+        if matches!(container.image, Image::Nix { .. }) {
+            self.report(&at, "a closure without an image cannot have isolation = \"vm\"").help =
+                Some("write NixOS modules that run it, and give them to microvm()".into());
+        }
+        if unit.process.privileges().next().is_some() {
+            self.report(format!("{path}.process"), "groups and capabilities of the node mean nothing in a virtual machine")
+                .help = Some("leave them out; root has all capabilities there".into());
+        }
+        if vm.snapshot && (vm.vmm != Vmm::Qemu || !unit.volumes.is_empty()) {
+            self.report(&at, "a snapshot needs QEMU, and a service without volumes").help =
+                Some("leave out snapshot".into());
+        }
+        let packages = container.mounts.values().filter(|mount| matches!(mount, ContainerMount::Package { .. }));
+        self.vm(path, unit, vm, packages.count());
+    }
+
+    pub(super) fn microvm(&mut self, path: &str, unit: &Unit, machine: &Microvm) {
+        let at = format!("{path}.run");
+        let has_files = machine.kernel.is_some() || machine.initrd.is_some() || machine.root.is_some();
+        match (machine.modules.is_empty(), has_files) {
+            (true, false) => {
+                self.report(&at, "at least one module is needed").help = Some("or name a kernel and a root".into());
+            }
+            (true, true) if machine.kernel.is_none() || (machine.root.is_none() && machine.initrd.is_none()) => {
+                self.report(&at, "a guest without modules needs a kernel, and a root or an initrd");
+            }
+            (false, true) => {
+                self.report(&at, "NixOS modules bring their own kernel and root").help =
+                    Some("leave out either the modules, or kernel, initrd and root".into());
+            }
+            _ => {}
+        }
+        machine.nixpkgs.iter().for_each(|nixpkgs| self.flake_reference(&at, nixpkgs));
+        let packages = [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten();
+        packages.for_each(|package: &Package| self.package(&at, package));
+        if machine.cmdline.len() > LONGEST_CMDLINE || machine.cmdline.contains(char::is_control) {
+            self.report(&at, format!("cmdline is one line of at most {LONGEST_CMDLINE} bytes"));
+        }
+        if machine.ready.as_ref().is_some_and(|text| !(1..=200).contains(&text.len()) || text.contains(char::is_control)) {
+            self.report(&at, "ready is a part of one line on the console, of at most 200 bytes");
+        }
+        if machine.vm.snapshot {
+            self.report(&at, "only a container with isolation = \"vm\" can start from a snapshot");
+        }
+        self.published(&at, unit, &machine.publish);
+        self.vm(path, unit, &machine.vm, 0);
+    }
+
+    /// Checks what all virtual machines have in common. `packages` is the number of its disks besides the root and the volumes.
+    fn vm(&mut self, path: &str, unit: &Unit, vm: &VmSettings, packages: usize) {
+        let at = format!("{path}.run");
+        if let Some(user) = &unit.user {
+            let message = format!("a virtual machine has users of its own, so nothing runs as {user} on the node");
+            self.report(format!("{path}.user"), message).help =
+                Some("leave it out, and say it in the machine's modules or in container()".into());
+        }
+        if unit.memory < VM_MEMORY {
+            self.report(format!("{path}.memory"), format!("Linux does not boot in less than {VM_MEMORY}"));
+        }
+        if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MOST_VCPUS).contains(&vcpus)) {
+            self.report(&at, format!("a virtual machine has from 1 to {} vcpus", VmSettings::MOST_VCPUS));
+        }
+        if unit.volumes.len() + packages > MOST_DISKS {
+            self.report(&at, format!("a virtual machine has at most {MOST_DISKS} volumes and mounted folders"));
+        }
+        let mut shared = unit.volumes.iter().filter(|(_, one)| !one.source.is_host() && !one.source.is_exclusive());
+        if let Some((name, _)) = shared.next() {
+            let message = format!("the volume {name} would be a disk, which two virtual machines cannot share");
+            self.report(&at, message).help = Some("leave out shared".into());
+        }
+    }
+
+    fn published(&mut self, at: &str, unit: &Unit, publish: &BTreeMap<Name, u16>) {
+        for (port, number) in publish {
+            if !unit.ports.contains_key(port) {
+                let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
+                self.report(at, format!("it publishes the port {:?}, which the service does not have", port.as_str()))
+                    .help = near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
+            } else if *number == 0 {
+                self.report(at, "no program can listen on port 0");
+            }
+        }
+    }
+}

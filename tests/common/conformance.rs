@@ -1,0 +1,256 @@
+//! The promises that every driver keeps, as one run through the life of a few services on a node of a fleet.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::secure::{SecureCluster, wait_for};
+use super::{Outcome, get, kill, service};
+
+/// The command of all services in these tests. It needs a shell and `busybox`.
+pub(crate) const COMMAND: &str = r#"["sh", "-c", "eval \"$$SCRIPT\""]"#;
+
+/// The value of the secret. No line of a file of variables could hold it.
+const SECRET: &str = "open \"sesame\" $HOME\n  please";
+
+const SERVICES: &str = r#"
+def program(name, script, env = {}, **more):
+    service(name, run = RUN, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
+        update = rolling(healthy_for = "100ms", deadline = "2m"), **more)
+
+if var("run", "yes") == "yes":
+    program("web", """
+            trap 'echo polite end; exit 0' TERM
+            echo started >> $VOLUME_DATA/starts; sync
+            cat $NOTE > $VOLUME_DATA/index.html
+            echo to output; echo to errors >&2
+            busybox httpd -f -p $ICEFIELD_ADDRESS:$PORT_HTTP -h $VOLUME_DATA &
+            wait""",
+        env = {"KEY": secret("key"), "NOTE": "$FILE_NOTE"},
+        files = [file(FILES + "note", content = template("replica {{ index }}"))],
+        ports = {"http": dynamic()}, volumes = {"data": volume(size = "64MiB")}, drain = "0s",
+        health = http("/", port = "http", grace = "1m", timeout = "10s"))
+    program("stubborn", "trap '' TERM; while :; do sleep 1; done", stop_grace = "1s",
+        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], interval = "30s", timeout = "30s", grace = "1m"))
+if var("run", "yes") == "failing":
+    program("crash", "sleep 1; exit 3", restart = restart(pause = "1h", max_pause = "1h"))
+    program("hog", "exec busybox dd if=/dev/zero of=/dev/null bs=%dM count=1" % HOG, restart = restart(pause = "1h", max_pause = "1h"))
+    program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, health = tcp(port = "port", grace = "1s"),
+        restart = restart(pause = "1h", max_pause = "1h"))
+"#;
+
+/// A fleet with one node.
+pub(crate) struct Node {
+    pub(crate) cluster: SecureCluster,
+    name: String,
+    options: Vec<String>,
+}
+
+impl Node {
+    /// Starts a server. The node is `nNUMBER`, and no other test may have the same number.
+    pub(crate) fn new(number: u8) -> Self {
+        Self { cluster: SecureCluster::start(), name: format!("n{number}"), options: Vec::new() }
+    }
+
+    /// Starts the node's agent with these options.
+    pub(crate) fn join(&mut self, options: &[&str]) {
+        let token = self.cluster.token(&["join-token", "create", "--node", &self.name]);
+        self.options = options.iter().chain(&["--join", token.as_str()]).map(|word| (*word).to_owned()).collect();
+        self.start_agent();
+        self.cluster.until_heard(&[&self.name]);
+    }
+
+    pub(crate) fn start_agent(&mut self) {
+        let options: Vec<&str> = self.options.iter().map(String::as_str).collect();
+        self.cluster.agent(&self.name, &["s1"], &options);
+    }
+
+    pub(crate) fn kill_agent(&mut self) {
+        self.cluster.kill(&self.name);
+    }
+
+    /// Returns the node's address.
+    pub(crate) fn address(&self) -> String {
+        format!("127.77.0.{}", &self.name[1..])
+    }
+
+    /// Returns the agent's folder.
+    pub(crate) fn data(&self) -> std::path::PathBuf {
+        self.cluster.data(&self.name)
+    }
+
+    /// Writes the file with the node and these declarations.
+    pub(crate) fn declare(&self, text: &str) {
+        let head = format!("cluster(\"test\")\nnode(\"{}\", cpu = 8, memory = \"8GiB\")\n", self.name);
+        self.cluster.environment.write("icefield.star", &(head + text));
+    }
+
+    /// Applies the file without waiting for its replicas.
+    pub(crate) fn apply(&self, more: &[&str]) {
+        self.ok(&[&["apply", "--yes", "--no-wait"], more].concat());
+    }
+
+    pub(crate) fn ok(&self, arguments: &[&str]) -> String {
+        self.cluster.environment.ok(arguments)
+    }
+
+    /// Runs `icefield` with `input`.
+    pub(crate) fn run_with(&self, arguments: &[&str], input: &str) -> Outcome {
+        let mut command = self.cluster.environment.command();
+        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        child.wait_with_output().unwrap().into()
+    }
+
+    /// Runs a script beside the first replica of a service, and returns its output.
+    pub(crate) fn shell(&self, name: &str, script: &str) -> String {
+        self.ok(&["exec", &format!("{name}/0"), "--", "sh", "-c", script])
+    }
+
+    /// Waits until `condition` is true of the first replica of a service, and returns that.
+    pub(crate) fn until(&self, name: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        // Emulated machines boot slowly while other tests run.
+        let started = Instant::now();
+        loop {
+            let replica = service(&self.cluster.environment.json(["status", "--json"]), name)["replicas"][0].clone();
+            if condition(&replica) {
+                return replica;
+            }
+            let log = || self.cluster.environment.run(["logs", name]).stdout;
+            assert!(started.elapsed() < Duration::from_secs(120), "{name}: not so: {what}: {replica:#}\n{}", log());
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    pub(crate) fn healthy(&self, name: &str) -> Value {
+        self.until(name, "healthy", |replica| replica["state"] == "healthy")
+    }
+
+    /// Waits until the first replica of a service has a message with `text`.
+    pub(crate) fn says(&self, name: &str, text: &str) -> Value {
+        self.until(name, text, |replica| replica["message"].as_str().is_some_and(|message| message.contains(text)))
+    }
+
+    /// Returns a page from the port `http` of a replica.
+    pub(crate) fn page(&self, replica: &Value, path: &str) -> Option<String> {
+        get(&format!("http://{}:{}/{path}", self.address(), replica["ports"]["http"]))
+    }
+
+    /// Waits until the node has no replica, and no process, mount or control group of one.
+    pub(crate) fn await_nothing_left(&self) {
+        let data = self.data().display().to_string();
+        let lines = |command: &str| {
+            let output = Command::new("sh").args(["-c", command]).env("DATA", &data).env("NODE", &self.name).output().unwrap();
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        };
+        let started = Instant::now();
+        loop {
+            let left = [
+                r#"ls "$DATA/replicas""#,
+                r#"grep -las "$DATA/\(replicas\|containers\|machines\|packages\)" /proc/[0-9]*/cmdline | grep -v /proc/$$/"#,
+                r#"grep "$DATA/containers/storage/overlay/.*merged" /proc/self/mounts"#,
+                r#"find /sys/fs/cgroup -type d -path "*/icefield/$NODE-*/*" ! -name agent"#,
+            ];
+            let left = left.map(lines).concat();
+            if left.is_empty() {
+                return;
+            }
+            assert!(started.elapsed() < super::PATIENCE, "this is left:\n{left}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+}
+
+/// A way to run [`COMMAND`].
+pub(crate) struct Subject<'a> {
+    /// The argument `run` of a service.
+    pub(crate) run: &'a str,
+    /// The memory of a service, in MiB.
+    pub(crate) memory: u32,
+    /// True if the node learns how the program has ended. It does not from a guest with a system of its own.
+    pub(crate) reports_end: bool,
+}
+
+/// Holds a driver to all promises. The node's agent must run.
+pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
+    let Subject { run, memory, .. } = subject;
+    let files = if run.starts_with("container") { "/" } else { "" };
+    // Linux refuses more than a machine has at once, and takes back less than that only when it is used.
+    let hog = if run.contains("isolation") { memory * 2 / 3 } else { memory * 2 };
+    node.declare(&format!("RUN = {run}\nMEMORY = \"{memory}MiB\"\nHOG = {hog}\nFILES = \"{files}\"\n{SERVICES}"));
+    assert_eq!(node.run_with(&["secret", "set", "key"], SECRET).code, Some(0));
+    node.apply(&[]);
+    let web = node.healthy("web");
+    node.healthy("stubborn");
+    assert_eq!(node.page(&web, "").as_deref(), Some("replica 0"));
+    let log = node.ok(&["logs", "web/0"]);
+    assert!(log.contains("to output\nto errors\n"), "{log:?}");
+    let usage = node.cluster.environment.json(["top", "--json"]);
+    let used = usage.to_string();
+    assert!(used.contains("web/0") && !used.contains("\"memory\":\"0"), "{usage:#}");
+    commands_run_beside_it(node);
+    it_outlives_its_agent_and_is_healed(node, &web);
+
+    node.apply(&["-D", "run=failing"]);
+    let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
+    wait_for("the program's own end", || log().contains("polite end"));
+    let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
+    if subject.reports_end && rustix::process::geteuid().is_root() {
+        node.says("hog", &format!("out of memory (limit {memory}MiB)"));
+    }
+    node.says("deaf", "not healthy within 1s");
+    let later = node.until("crash", "it waits for its next start", |replica| replica["state"] == "failed");
+    assert!(later["restarts"].as_u64() <= Some(2), "{crashed:#} {later:#}");
+    node.apply(&["-D", "run=no"]);
+    node.await_nothing_left();
+}
+
+fn commands_run_beside_it(node: &Node) {
+    assert_eq!(node.shell("web", "printf %s \"$KEY\""), SECRET);
+    let piped = node.run_with(&["exec", "-i", "web/0", "--", "sh", "-c", "cat; echo oh >&2; exit 7"], "input");
+    assert_eq!((piped.code, piped.stdout.as_str(), piped.stderr.as_str()), (Some(7), "input", "oh\n"));
+
+    let environment = &node.cluster.environment;
+    let own = environment.command();
+    let line = format!("stty rows 31 cols 99; {:?} exec -it web/0 -- sh -c 'sleep 1; stty size'; echo $?", own.get_program());
+    let mut script = Command::new("script");
+    script.args(["-qec", &line, "/dev/null"]).envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    // The end of the input would end the terminal.
+    let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let _input = script.stdin.take();
+    let shown = String::from_utf8_lossy(&script.wait_with_output().unwrap().stdout).replace('\r', "");
+    assert!(shown.ends_with("31 99\n0\n"), "{shown:?}");
+
+    let volume = node.shell("web", "printf %s $VOLUME_DATA");
+    environment.write("sent/text", "there and back");
+    node.ok(&["cp", "sent", &format!("web/0:{volume}")]);
+    assert_eq!(node.shell("web", "cat $VOLUME_DATA/sent/text"), "there and back");
+    node.ok(&["cp", &format!("web/0:{volume}/sent"), "received"]);
+    assert_eq!(fs::read_to_string(environment.path("received/text")).unwrap(), "there and back");
+}
+
+fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
+    node.kill_agent();
+    assert!(node.page(web, "").is_some(), "it needs no agent");
+    node.start_agent();
+    wait_for("the next agent", || node.cluster.environment.run(["exec", "web/0", "--", "true"]).code == Some(0));
+    assert_eq!((&node.healthy("web")["pid"], node.page(web, "starts").as_deref()), (&web["pid"], Some("started\n")));
+
+    let other = |before: &Value, replica: &Value| replica["state"] == "healthy" && replica["pid"] != before["pid"];
+    kill(&web["pid"]);
+    let second = node.until("web", "healed", |replica| other(web, replica));
+
+    // The supervisor has the fence of a singleton, so no program may outlive it.
+    node.kill_agent();
+    let stat = fs::read_to_string(format!("/proc/{}/stat", second["pid"])).unwrap();
+    kill(&stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse::<u64>().unwrap().into());
+    let is_gone = || fs::read(format!("/proc/{}/cmdline", second["pid"])).unwrap_or_default().is_empty();
+    wait_for("the end of the program", is_gone);
+    node.start_agent();
+    let third = node.until("web", "healed again", |replica| other(&second, replica));
+    assert_eq!(node.page(&third, "starts").as_deref(), Some("started\nstarted\nstarted\n"), "its volume stays");
+}
