@@ -7,7 +7,7 @@ use crate::common::{BUSYBOX_PACKAGE, has_nix};
 
 fn conform_with(mut node: Node, run: &str) {
     node.join(&[]);
-    conform(&mut node, &Subject { run, memory: 32, reports_end: true });
+    conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_closure_in_a_container_conforms_and_stores_no_image_with_podman_with_nix() 
         node.cluster.environment.write("busybox.nix", BUSYBOX_PACKAGE);
         node.join(&[]);
         let run = format!("container(nix(nix_file(\"busybox.nix\"), {COMMAND}))");
-        conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true });
+        conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true, has_limits: true });
         let layers = std::fs::read_to_string(node.data().join("containers/storage/overlay-layers/layers.json"));
         assert!(!layers.unwrap_or_default().contains("id"));
     }

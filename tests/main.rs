@@ -17,10 +17,13 @@ mod bases;
 mod builders;
 mod cache;
 mod commands;
+mod compose;
+mod containers;
 mod daily;
 mod dev;
 mod discovery;
 mod drains;
+mod drivers;
 mod faults;
 mod insiders;
 mod jobs;
@@ -70,7 +73,8 @@ fn every_file_is_a_module() {
                     folder.join(parent).display()
                 );
             }
-            if path.is_dir() {
+            // The folder `compose` has projects to import, and no Rust.
+            if path.is_dir() && name != "compose" {
                 check(&path, "mod.rs");
             }
         }

@@ -21,7 +21,7 @@ def program(name, script, env = {}, **more):
     service(name, run = RUN, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
         update = rolling(healthy_for = "100ms", deadline = "2m"), **more)
 
-if var("run", "yes") == "yes":
+if var("run", default = "yes") == "yes":
     program("web", """
             trap 'echo polite end; exit 0' TERM
             echo started >> $VOLUME_DATA/starts; sync
@@ -34,10 +34,10 @@ if var("run", "yes") == "yes":
         ports = {"http": dynamic()}, volumes = {"data": volume(size = "64MiB")}, drain = "0s",
         health = http("/", port = "http", grace = "1m", timeout = "10s"))
     program("stubborn", "trap '' TERM; while :; do sleep 1; done", stop_grace = "1s",
-        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], interval = "30s", timeout = "30s", grace = "1m"))
-if var("run", "yes") == "failing":
+        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], every = "30s", timeout = "30s", grace = "1m"))
+if var("run", default = "yes") == "failing":
     program("crash", "sleep 1; exit 3", restart = restart(pause = "1h", max_pause = "1h"))
-    program("hog", "exec busybox dd if=/dev/zero of=/dev/null bs=%dM count=1" % HOG, restart = restart(pause = "1h", max_pause = "1h"))
+    program("hog", HOG, restart = restart(pause = "1h", max_pause = "1h"))
     program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, health = tcp(port = "port", grace = "1s"),
         restart = restart(pause = "1h", max_pause = "1h"))
 "#;
@@ -47,12 +47,19 @@ pub(crate) struct Node {
     pub(crate) cluster: SecureCluster,
     name: String,
     options: Vec<String>,
+    /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.
+    preparation: String,
 }
 
 impl Node {
     /// Starts a server. The node is `nNUMBER`, and no other test may have the same number.
     pub(crate) fn new(number: u8) -> Self {
-        Self { cluster: SecureCluster::start(), name: format!("n{number}"), options: Vec::new() }
+        Self {
+            cluster: SecureCluster::start(),
+            name: format!("n{number}"),
+            options: Vec::new(),
+            preparation: String::new(),
+        }
     }
 
     /// Starts the node's agent with these options.
@@ -65,7 +72,38 @@ impl Node {
 
     pub(crate) fn start_agent(&mut self) {
         let options: Vec<&str> = self.options.iter().map(String::as_str).collect();
-        self.cluster.agent(&self.name, &["s1"], &options);
+        match self.preparation.as_str() {
+            "" => self.cluster.agent(&self.name, &["s1"], &options),
+            script => self.cluster.agent_after(&self.name, &options, script),
+        }
+    }
+
+    /// Has a script run before each start of the agent.
+    pub(crate) fn prepare_agent(&mut self, script: &str) {
+        self.preparation += &format!("{script}\n");
+    }
+
+    /// Lets all users of the node create network devices in their own namespaces, as udev does on a whole machine.
+    pub(crate) fn open_tun(&mut self) {
+        self.prepare_agent("mount -t tmpfs -o mode=755 tmpfs /dev/net; mknod -m 666 /dev/net/tun c 10 200");
+    }
+
+    /// Has the agent run as the user `nobody`, with subordinate users.
+    pub(crate) fn run_as_nobody(&mut self) {
+        self.open_tun();
+        self.cluster.environment.write("subuid", "nobody:700000:65536\n");
+        self.cluster.environment.write("icefield", "");
+        let data = self.data().display().to_string();
+        self.prepare_agent(&format!(
+            r#"mount --bind subuid /etc/subuid; mount --bind subuid /etc/subgid; mount --bind "$1" icefield; shift
+            mkdir -p {data} nobody; chown nobody: {data} nobody; chmod 755 {data}/..
+            export HOME=$PWD/nobody PATH=/usr/bin:/bin
+            set -- setpriv --reuid=nobody --regid=nogroup --clear-groups "$PWD/icefield" "$@""#
+        ));
+    }
+
+    pub(crate) fn agent_pid(&self) -> u32 {
+        self.cluster.pid(&self.name)
     }
 
     pub(crate) fn kill_agent(&mut self) {
@@ -84,13 +122,13 @@ impl Node {
 
     /// Writes the file with the node and these declarations.
     pub(crate) fn declare(&self, text: &str) {
-        let head = format!("cluster(\"test\")\nnode(\"{}\", cpu = 8, memory = \"8GiB\")\n", self.name);
+        let head = format!("cluster(\"test\", lease = \"1m\")\nnode(\"{}\", cpu = 8, memory = \"8GiB\")\n", self.name);
         self.cluster.environment.write("icefield.star", &(head + text));
     }
 
     /// Applies the file without waiting for its replicas.
     pub(crate) fn apply(&self, more: &[&str]) {
-        self.ok(&[&["apply", "--yes", "--no-wait"], more].concat());
+        self.ok(&[&["apply", "--yes", "--no-wait", "--impure"], more].concat());
     }
 
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
@@ -144,7 +182,8 @@ impl Node {
     pub(crate) fn await_nothing_left(&self) {
         let data = self.data().display().to_string();
         let lines = |command: &str| {
-            let output = Command::new("sh").args(["-c", command]).env("DATA", &data).env("NODE", &self.name).output().unwrap();
+            let output =
+                Command::new("sh").args(["-c", command]).env("DATA", &data).env("NODE", &self.name).output().unwrap();
             String::from_utf8_lossy(&output.stdout).into_owned()
         };
         let started = Instant::now();
@@ -173,15 +212,20 @@ pub(crate) struct Subject<'a> {
     pub(crate) memory: u32,
     /// True if the node learns how the program has ended. It does not from a guest with a system of its own.
     pub(crate) reports_end: bool,
+    /// True if the node ends a program that takes too much memory, and says so.
+    pub(crate) has_limits: bool,
 }
 
 /// Holds a driver to all promises. The node's agent must run.
 pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let Subject { run, memory, .. } = subject;
     let files = if run.starts_with("container") { "/" } else { "" };
-    // Linux refuses more than a machine has at once, and takes back less than that only when it is used.
-    let hog = if run.contains("isolation") { memory * 2 / 3 } else { memory * 2 };
-    node.declare(&format!("RUN = {run}\nMEMORY = \"{memory}MiB\"\nHOG = {hog}\nFILES = \"{files}\"\n{SERVICES}"));
+    let hog = if subject.has_limits {
+        "exec busybox awk 'BEGIN { for (text = 1; n++ < 20; ) text = text text; while (n++ < 400) all[n] = text n }'"
+    } else {
+        "true"
+    };
+    node.declare(&format!("RUN = {run}\nHOG = {hog:?}\nMEMORY = \"{memory}MiB\"\nFILES = \"{files}\"\n{SERVICES}"));
     assert_eq!(node.run_with(&["secret", "set", "key"], SECRET).code, Some(0));
     node.apply(&[]);
     let web = node.healthy("web");
@@ -195,11 +239,13 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     commands_run_beside_it(node);
     it_outlives_its_agent_and_is_healed(node, &web);
 
-    node.apply(&["-D", "run=failing"]);
+    node.apply(&["-D", "run=no"]);
     let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
     wait_for("the program's own end", || log().contains("polite end"));
+    node.await_nothing_left();
+    node.apply(&["-D", "run=failing"]);
     let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
-    if subject.reports_end && rustix::process::geteuid().is_root() {
+    if subject.has_limits && rustix::process::geteuid().is_root() {
         node.says("hog", &format!("out of memory (limit {memory}MiB)"));
     }
     node.says("deaf", "not healthy within 1s");
@@ -216,7 +262,8 @@ fn commands_run_beside_it(node: &Node) {
 
     let environment = &node.cluster.environment;
     let own = environment.command();
-    let line = format!("stty rows 31 cols 99; {:?} exec -it web/0 -- sh -c 'sleep 1; stty size'; echo $?", own.get_program());
+    let line =
+        format!("stty rows 31 cols 99; {:?} exec -it web/0 -- sh -c 'sleep 1; stty size'; echo $?", own.get_program());
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
     // The end of the input would end the terminal.

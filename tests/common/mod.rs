@@ -1,5 +1,6 @@
 //! Helpers that the tests of the binary share: a separate home folder, the command as users type it, and real clusters.
 
+pub(crate) mod conformance;
 pub(crate) mod log_server;
 pub(crate) mod secure;
 
@@ -16,6 +17,14 @@ use tempfile::TempDir;
 
 /// The longest time that a test waits for something. It is generous, for slow machines.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A Nix package with the machine's static `busybox`, under the names of all its programs.
+pub(crate) const BUSYBOX_PACKAGE: &str = r#"derivation {
+  name = "busybox";
+  system = builtins.currentSystem;
+  builder = "/bin/sh";
+  args = [ "-c" "PATH=/usr/bin:/bin; mkdir -p $out/bin && cp /bin/busybox $out/bin && $out/bin/busybox --install -s $out/bin" ];
+}"#;
 
 /// A home and a work folder for one test.
 pub(crate) struct TestEnvironment {
@@ -54,6 +63,14 @@ impl TestEnvironment {
     /// Sets an environment variable for all commands.
     pub(crate) fn set(&mut self, name: &str, value: impl Into<String>) {
         self.variables.push((name.to_owned(), value.into()));
+    }
+
+    /// Has all commands use a Nix store in the work folder. A login in that folder needs `--impure`.
+    pub(crate) fn use_own_store(&mut self) {
+        let at = |name: &str| self.path(name).display().to_string();
+        let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
+        self.set("ICEFIELD_NIX_STORE", store);
+        self.set("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n");
     }
 
     /// Returns a path in the work folder.

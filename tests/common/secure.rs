@@ -102,9 +102,19 @@ impl SecureCluster {
         variables: &BTreeMap<String, String>,
         (from, to): (&Path, &Path),
     ) {
+        let command = self.agent_command(node, more, &format!("mount --bind '{}' '{}'", from.display(), to.display()));
+        self.start_process(node, command, variables);
+    }
+
+    /// Starts an agent in a mount namespace of its own, after a script whose arguments are the agent's command line.
+    pub(crate) fn agent_after(&mut self, node: &str, more: &[&str], script: &str) {
+        let command = self.agent_command(node, more, script);
+        self.start_process(node, command, &BTreeMap::new());
+    }
+
+    fn agent_command(&self, node: &str, more: &[&str], script: &str) -> Command {
         let mut command = Command::new("unshare");
-        let script = "mount --bind \"$1\" \"$2\" && shift 2 && exec \"$@\"";
-        command.args(["--mount", "--propagation", "private", "sh", "-c", script, "sh"]).arg(from).arg(to);
+        command.args(["--mount", "--propagation", "private", "sh", "-ec", &format!("{script}\nexec \"$@\""), "sh"]);
         let own = self.environment.command();
         command.arg(own.get_program()).args(self.agent_arguments(node, &["s1"], more));
         for (name, value) in own.get_envs() {
@@ -114,7 +124,7 @@ impl SecureCluster {
             };
         }
         command.current_dir(self.environment.path("")).stdin(Stdio::null());
-        self.start_process(node, command, variables);
+        command
     }
 
     fn spawn(&mut self, name: &str, arguments: Vec<OsString>) {

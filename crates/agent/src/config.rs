@@ -9,7 +9,10 @@ use icefield_nix::{NixConfig, Sources};
 use icefield_spec::{Host, Name};
 use icefield_worker::TemplateWorker;
 
-use crate::{EndedLogLimits, ExchangeConfig, GuestConfig, LogLimits, Security, ServiceUsers, SystemConfig, SystemdConfig, Timings};
+use crate::{
+    EndedLogLimits, ExchangeConfig, GuestConfig, LogLimits, Security, ServiceUsers, SystemConfig, SystemdConfig,
+    Timings,
+};
 
 /// The configuration of an agent.
 #[derive(Debug, Clone)]

@@ -35,12 +35,12 @@ mod package;
 mod past_generation;
 mod path;
 mod rebalance;
+mod registry_login;
 mod report;
 mod request_kind;
 mod role;
 mod rollout;
 mod scale;
-mod registry_login;
 mod secret;
 mod server;
 mod session;
@@ -90,12 +90,12 @@ pub use path::{PathValue, percent_encode};
 pub use rebalance::{
     RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStatus, RebalanceStop,
 };
+pub use registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
 pub use request_kind::{BodySize, RequestKind};
 pub use role::Role;
 pub use rollout::{RolloutAction, RolloutAnswer, RolloutEntry, RolloutHistory, RolloutPhase};
 pub use scale::{PlannedScale, Scale, ScaleAnswer, ScaleRequest};
-pub use registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use secret::{
     BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, SecretAnswer, SecretList, SecretRequest, SecretStatus,
     SecretValue, ServerKeyRequest,

@@ -21,11 +21,11 @@ use crate::{
     EnrolRequest, Events, FilePart, Heartbeat, HeartbeatReply, History, JobHistory, JobRunAnswer, JobRunRequest, Jobs,
     JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, NodeAction, NodeHistory, NodeSecrets, NodeStatus,
     NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer,
-    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RenewAnswer, RenewRequest, RolloutAction,
-    RegistryLogin, RegistryLoginRequest, RolloutAnswer, RolloutHistory, RotateRequest, ScaleAnswer, ScaleRequest, SecretAnswer, SecretList, SecretRequest,
-    ServerKeyRequest, ServerMove, Servers, ServiceEndpoints, ServiceExplanation, SessionRequest, Status, Text,
-    TrustAnswer, TypedOperation, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice,
-    VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
+    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest,
+    RenewAnswer, RenewRequest, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, ScaleAnswer, ScaleRequest,
+    SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceEndpoints,
+    ServiceExplanation, SessionRequest, Status, Text, TrustAnswer, TypedOperation, Usage, UserTokenRequest,
+    UserTokenRotation, UserTokens, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
 /// The query of an operation that reads something.

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn only_the_login_for_the_registry_is_found() {
-        let file = br#"{"auths": {"https://index.docker.io/v1/": {"auth": "YTpi"}, "quay.io": {"auth": "Yzpk"}, "b.io": {}}}"#;
+        let file =
+            br#"{"auths": {"https://index.docker.io/v1/": {"auth": "YTpi"}, "quay.io": {"auth": "Yzpk"}, "b.io": {}}}"#;
         let login = |registry| RegistryLogin::find(file, registry).map(|login| login.auth.reveal().to_vec());
         assert_eq!(login("docker.io").unwrap(), b"a:b");
         assert_eq!(login("quay.io").unwrap(), b"c:d");

@@ -11,6 +11,7 @@ mod day;
 mod dev_cluster;
 mod dev_start;
 mod dns;
+mod drivers;
 mod figure;
 mod files;
 mod leader_kill;
@@ -241,6 +242,8 @@ enum Figure {
         #[arg(long, value_name = "DIR", default_value = "/tmp")]
         folder: PathBuf,
     },
+    #[command(flatten)]
+    Drivers(drivers::DriverFigure),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise
     Abuse {
@@ -333,6 +336,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::Files { nodes, mib, folder } => {
                 print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), folder).await?)
             }
+            Figure::Drivers(figure) => drivers::run(common, figure),
             Figure::Abuse { requests, seed } => {
                 let abuse = abuse::measure(common, *requests, *seed).await?;
                 print(common, &abuse)?;

@@ -32,7 +32,9 @@ pub enum EmitError {
         service: ServiceName,
     },
     /// A container or virtual machine has a setting that files for Nix or systemd do not express.
-    #[error("service {service} has {setting}, which only the agents of a cluster provide; use `icefield apply`, or leave it out")]
+    #[error(
+        "service {service} has {setting}, which only the agents of a cluster provide; use `icefield apply`, or leave it out"
+    )]
     AgentsOnly {
         /// The service.
         service: ServiceName,

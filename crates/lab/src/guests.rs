@@ -46,6 +46,10 @@ exec busybox switch_root /mnt "$program" "$@"
 "#;
 
 /// One of Debian's kernels for amd64, with a small initramfs that follows `root=`, `ro`, `rw` and `init=`.
+///
+/// Two things make a guest hang without a word on QEMU's `microvm`:
+/// - A device on `virtio-mmio-bus.0` gets no interrupts. Without `bus=`, QEMU avoids it, and disks keep their order.
+/// - Without KVM, the kernel can fail to measure its clock. Put `tsc_early_khz=2000000` on its command line.
 #[derive(Clone, Debug)]
 pub struct TestKernel {
     /// The compressed kernel.
@@ -60,8 +64,8 @@ impl TestKernel {
         Self::cached(cache, "linux-image-cloud-amd64")
     }
 
-    /// Returns the usual kernel. With `root=store`, its root is a tmpfs with the 9p share `store` at `/nix/store`. The
-    /// first call downloads it into `cache`.
+    /// Returns the usual kernel. With `root=store`, its root is a tmpfs with the 9p share `store` at `/nix/store`. Give
+    /// it 256 MiB. The first call downloads it into `cache`.
     pub fn generic(cache: &Path) -> Self {
         Self::cached(cache, "linux-image-amd64")
     }

@@ -7,11 +7,13 @@
 //! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
 //! - [`write_script`] writes programs that tests put in the place of real ones.
 //! - [`TestImage`] and [`TestRegistry`] supply containers; [`TestKernel`] and [`write_busybox_root`] supply microVMs.
+//! - [`firecracker_main`] stands in for Firecracker where there is no KVM.
 //! - [`sharing`] keeps a test alone that takes all processors or measures times.
 //!
 //! This crate knows nothing of clusters.
 
 mod busybox;
+mod firecracker;
 mod guests;
 mod hosts;
 mod images;
@@ -21,6 +23,7 @@ pub mod resolver;
 mod script;
 pub mod sharing;
 
+pub use firecracker::firecracker_main;
 pub use guests::{TestKernel, write_busybox_root};
 pub use hosts::Hosts;
 pub use images::{TestImage, TestRegistry};

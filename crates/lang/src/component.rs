@@ -1,7 +1,7 @@
 use icefield_spec::{
-    Affinity, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, Image, Name, NixModule, Package, Port, Prefer,
-    ProcessSettings, RestartPolicy, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update,
-    Volume,
+    Affinity, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, Image, Name, NixModule, Package,
+    Port, Prefer, ProcessSettings, RestartPolicy, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync,
+    Update, Volume,
 };
 
 /// A value that one function of the language makes for an argument of another.

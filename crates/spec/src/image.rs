@@ -179,7 +179,9 @@ mod tests {
 
     #[test]
     fn a_name_cannot_lead_to_another_url_or_be_an_option() {
-        for name in ["", "-v", "a b", "Nginx", "a.io/../b", "a.io//b", "a:1/b?c", "a:", "a@sha256:12", "u@a.io/b", "a#b"] {
+        for name in
+            ["", "-v", "a b", "Nginx", "a.io/../b", "a.io//b", "a:1/b?c", "a:", "a@sha256:12", "u@a.io/b", "a#b"]
+        {
             assert!(name.parse::<ImageReference>().is_err(), "{name}");
         }
     }

@@ -139,7 +139,9 @@ impl AgentLoop {
             let Some(order) = order else { continue };
             let mut run = Run::new(Arc::new(order), home);
             match running {
-                Some((process, watch)) if is_starting => self.runs.resume_sandbox(&run, process, watch, &mut self.tasks),
+                Some((process, watch)) if is_starting => {
+                    self.runs.resume_sandbox(&run, process, watch, &mut self.tasks)
+                }
                 Some((process, watch)) => {
                     tracing::info!(replica = %id, pid = process.pid(), "taken over");
                     run.adopt(process.clone(), self.state.is_healthy(&id));

@@ -43,7 +43,10 @@ pub(crate) fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
 pub(super) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
     let Some(below) = below_own(group).filter(|_| is_version_1(group)) else { return Vec::new() };
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    own_folders(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).into_iter().map(|own| own.join(&below)).collect()
+    own_folders(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup"))
+        .into_iter()
+        .map(|own| own.join(&below))
+        .collect()
 }
 
 /// Returns the end of a replica's group: `icefield/INSTANCE/REPLICA`.

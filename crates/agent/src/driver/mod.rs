@@ -1,4 +1,4 @@
-//! Drivers: each runs one kind of unit. [`Driver`] is their contract, and `tests/agent/conformance` holds all of them to it.
+//! Drivers: each runs one kind of unit. [`Driver`] is their contract, and `tests/common/conformance.rs` holds all of them to it.
 //!
 //! A new driver is a module here, and a line in [`DRIVERS`].
 

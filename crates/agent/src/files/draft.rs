@@ -4,7 +4,9 @@ use std::path::Path;
 use icefield_api::SecretValue;
 use icefield_plan::Endpoint;
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
-use icefield_spec::{FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables};
+use icefield_spec::{
+    FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables,
+};
 use zeroize::Zeroizing;
 
 use super::{FileError, RenderedFile};
@@ -42,7 +44,12 @@ struct Template {
 ///
 /// # Errors
 /// Something is missing. The message names it, but reveals no content of the files.
-pub(crate) fn draft(unit: &Unit, context: &ReplicaContext<'_>, folder: &Path, data: &FileData<'_>) -> Result<Drafts, NotStarted> {
+pub(crate) fn draft(
+    unit: &Unit,
+    context: &ReplicaContext<'_>,
+    folder: &Path,
+    data: &FileData<'_>,
+) -> Result<Drafts, NotStarted> {
     let variables = replica_variables(unit, context).map_err(NotStarted::for_good)?;
     let is_container = matches!(unit.run, Run::Container(_));
     let mut files = Vec::new();

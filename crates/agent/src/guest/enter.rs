@@ -33,7 +33,9 @@ pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
             let Err(error) = join().and_then(|user| become_program(&order, user, arguments, Stdio::null()));
             write!(errors, "{error}").map(|()| 1)
         }
-        GuestTask::Command(words) => become_program(&order, join()?, &words, Stdio::inherit()).map(|never| match never {}),
+        GuestTask::Command(words) => {
+            become_program(&order, join()?, &words, Stdio::inherit()).map(|never| match never {})
+        }
         GuestTask::Pack(path) => join().map(|_| pack(path.as_ref())),
         GuestTask::Unpack(path) => join().map(|_| unpack(path.as_ref())),
     }
@@ -114,9 +116,15 @@ impl ImageUser {
             None => number(&entry, 3).unwrap_or(0),
         };
         let name = field(&entry, 0);
-        let is_member = |line: &&str| group.is_none() && !name.is_empty() && field(line, 3).split(',').any(|one| one == name);
+        let is_member =
+            |line: &&str| group.is_none() && !name.is_empty() && field(line, 3).split(',').any(|one| one == name);
         let groups = groups.lines().filter(is_member).filter_map(|line| number(line, 2)).collect();
-        Ok(Self { uid, gid, groups, home: Some(field(&entry, 5)).filter(|home| !home.is_empty()).unwrap_or("/".into()) })
+        Ok(Self {
+            uid,
+            gid,
+            groups,
+            home: Some(field(&entry, 5)).filter(|home| !home.is_empty()).unwrap_or("/".into()),
+        })
     }
 }
 
@@ -127,8 +135,10 @@ mod tests {
     #[test]
     fn users_are_found_as_in_a_container() {
         let users = "root:x:0:0::/root:/bin/sh\nweb:x:33:34::/srv:/bin/sh\n";
-        let find = |text| ImageUser::parse(text, users, "web:x:34:\nlogs:x:4:root,web\n").map_err(|error| error.to_string());
-        let user = |uid, gid, groups: &[u32], home: &str| Ok(ImageUser { uid, gid, groups: groups.into(), home: home.into() });
+        let find =
+            |text| ImageUser::parse(text, users, "web:x:34:\nlogs:x:4:root,web\n").map_err(|error| error.to_string());
+        let user =
+            |uid, gid, groups: &[u32], home: &str| Ok(ImageUser { uid, gid, groups: groups.into(), home: home.into() });
         assert_eq!(find(""), user(0, 0, &[4], "/root"));
         assert_eq!(find("33"), user(33, 34, &[4], "/srv"));
         assert_eq!(find("web:logs"), user(33, 4, &[], "/srv"));

@@ -40,7 +40,8 @@ pub(super) fn first_process() -> io::Result<i32> {
 pub(super) fn run_image() -> io::Result<i32> {
     // The kernel must take the program, and not this process, when memory runs out.
     fs::write("/proc/self/oom_score_adj", "-1000")?;
-    let end = run_program().unwrap_or_else(|error| GuestMessage::Failed(format!("{error:.400}", error = error.to_string())));
+    let end =
+        run_program().unwrap_or_else(|error| GuestMessage::Failed(format!("{error:.400}", error = error.to_string())));
     tell(&end)?;
     loop {
         std::thread::park();
@@ -71,7 +72,9 @@ fn run_program() -> io::Result<GuestMessage> {
     rustix::fs::sync();
     let has_killed = |line: &str| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0");
     Ok(match (status.code(), status.signal().unwrap_or_default()) {
-        (None, 9) | (Some(137), _) if fs::read_to_string("/proc/vmstat")?.lines().any(has_killed) => GuestMessage::OutOfMemory,
+        (None, 9) | (Some(137), _) if fs::read_to_string("/proc/vmstat")?.lines().any(has_killed) => {
+            GuestMessage::OutOfMemory
+        }
         (Some(code), _) => GuestMessage::Exited(code),
         (None, signal) => GuestMessage::Signalled(signal),
     })

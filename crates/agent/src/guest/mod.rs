@@ -160,7 +160,8 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
 }
 
 fn read_order() -> io::Result<GuestOrder> {
-    let text = std::fs::read(format!("{IDENTITY}/{ORDER_FILE}")).doing("read the identity; `guest setup` unpacks it")?;
+    let text =
+        std::fs::read(format!("{IDENTITY}/{ORDER_FILE}")).doing("read the identity; `guest setup` unpacks it")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)
 }
 

@@ -17,7 +17,9 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 use super::enter::signal_all;
 use super::setup::unpack_files;
-use super::{CHANNEL_PORT, Frame, GuestAction, GuestOrder, GuestRequest, GuestTask, LARGEST_IDENTITY, PIECE, enter_command};
+use super::{
+    CHANNEL_PORT, Frame, GuestAction, GuestOrder, GuestRequest, GuestTask, LARGEST_IDENTITY, PIECE, enter_command,
+};
 use crate::driver::sandbox::resolver::Resolver;
 use crate::driver::sandbox::{Doing as _, GUEST_ADDRESS};
 use crate::shim::signal_number;
@@ -204,7 +206,8 @@ fn start_in_terminal(task: &GuestTask, size: [u16; 2], term: Option<String>) -> 
     let own = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?);
     unlockpt(&own)?;
     resize(&own, size)?;
-    let end = rustix::fs::open(ptsname(&own, Vec::new())?, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
+    let end =
+        rustix::fs::open(ptsname(&own, Vec::new())?, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
     let mut command = enter_command(task)?;
     command.envs(term.map(|term| ("TERM", term)));
     let child = command.stdin(end.try_clone()?).stdout(end.try_clone()?).stderr(Stdio::from(end)).spawn()?;

@@ -117,7 +117,9 @@ fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> io::Result<T> {
     loop {
         match find() {
             Some(found) => return Ok(found),
-            None if started.elapsed() > DEVICE_TIMEOUT => return Err(io::Error::other(format!("the guest lacks {what}"))),
+            None if started.elapsed() > DEVICE_TIMEOUT => {
+                return Err(io::Error::other(format!("the guest lacks {what}")));
+            }
             None => std::thread::sleep(PAUSE),
         }
     }

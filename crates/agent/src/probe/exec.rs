@@ -34,7 +34,8 @@ pub(super) async fn run(
         None => vec![find_program(name, path, &program.folder)?.into_os_string()],
     };
     let limit = timeout.as_millis().to_string().into();
-    let words: Vec<OsString> = shim.iter().cloned().chain([limit]).chain(found).chain(rest.iter().map(Into::into)).collect();
+    let words: Vec<OsString> =
+        shim.iter().cloned().chain([limit]).chain(found).chain(rest.iter().map(Into::into)).collect();
     // A sandbox has its variables already. Outside of it, they would reach programs with the agent's privileges.
     let variables = program.environment.iter().filter(|_| enter.is_none());
     let variables = variables.map(|(name, value)| (format!("{HELD_BACK}{name}"), value));

@@ -46,9 +46,10 @@ impl Target {
         /// The time that a forwarder may take to be refused.
         const REFUSAL: std::time::Duration = std::time::Duration::from_millis(200);
         match tokio::time::timeout(REFUSAL, connection.peek(&mut [0])).await {
-            Ok(Ok(0) | Err(_)) => {
-                Err(CheckFailure::Connect { target: self.clone(), source: std::io::ErrorKind::ConnectionRefused.into() })
-            }
+            Ok(Ok(0) | Err(_)) => Err(CheckFailure::Connect {
+                target: self.clone(),
+                source: std::io::ErrorKind::ConnectionRefused.into(),
+            }),
             Ok(Ok(_)) | Err(_) => Ok(()),
         }
     }

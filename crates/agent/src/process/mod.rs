@@ -10,5 +10,6 @@ pub(crate) use credentials::Credentials;
 pub(crate) use identity::{Process, boot_id};
 pub(crate) use lock::{RunLock, lock_holder};
 pub(crate) use sweep::{
-    first_descendant, kill_descendants, kill_session, lineage, signal_alone, signal_descendants, signal_descendants_of, signal_group,
+    first_descendant, kill_descendants, kill_session, lineage, signal_alone, signal_descendants, signal_descendants_of,
+    signal_group,
 };

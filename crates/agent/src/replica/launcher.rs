@@ -169,7 +169,8 @@ impl Launcher {
                 program.environment.insert(variable, value);
             }
         }
-        Surroundings::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights()).map_err(NotStarted::for_good)
+        Surroundings::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
+            .map_err(NotStarted::for_good)
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
@@ -298,7 +299,16 @@ fn write_order(home: &ReplicaHome, order: &RunOrder) -> Result<(), NotStarted> {
     // Records contain environments, and those may contain secrets.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
     created.map_err(|error| NotStarted::for_now(format!("cannot make {}: {error}", work.display())))?;
-    for record in [home.process(), home.stop(), home.exit(), home.start_error(), home.healthy(), home.fence(), home.ready(), home.outcome()] {
+    for record in [
+        home.process(),
+        home.stop(),
+        home.exit(),
+        home.start_error(),
+        home.healthy(),
+        home.fence(),
+        home.ready(),
+        home.outcome(),
+    ] {
         record::delete(&record).map_err(NotStarted::for_now)?;
     }
     // A job must not run again because the machine lost the record of it.

@@ -48,7 +48,8 @@ impl ReplicaPaths {
         uses: &'a BTreeMap<ServiceRef, ServiceName>,
         incarnation: &'a Incarnation,
     ) -> ReplicaContext<'a> {
-        let seen = |on_node: &'a Path, inside| if self.is_sandboxed { inside } else { on_node.to_str().unwrap_or_default() };
+        let seen =
+            |on_node: &'a Path, inside| if self.is_sandboxed { inside } else { on_node.to_str().unwrap_or_default() };
         ReplicaContext {
             cluster: &plan.cluster,
             service: &id.service,

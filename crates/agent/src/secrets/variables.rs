@@ -51,7 +51,10 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTex
 }
 
 /// Returns variables as the text of an environment file, which systemd and shells read alike.
-pub(crate) fn environment_text<'a>(prefix: &str, variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
+pub(crate) fn environment_text<'a>(
+    prefix: &str,
+    variables: impl Iterator<Item = (&'a String, &'a str)>,
+) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     for (name, value) in variables {
         text.push_str(prefix);

@@ -22,7 +22,9 @@ pub(crate) fn unpack(path: &Path) -> i32 {
     let mut status = 0;
     let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {
         status = 1;
-        print_error(&format!("{path} is left out: it is a link that leads out of the copy, or neither a file nor a folder"));
+        print_error(&format!(
+            "{path} is left out: it is a link that leads out of the copy, or neither a file nor a folder"
+        ));
     });
     if let Err(error) = unpacked {
         print_error(&error.to_string());

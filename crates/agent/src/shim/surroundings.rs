@@ -118,7 +118,9 @@ pub(super) fn take_on(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecEr
 /// Checks that a limit is not higher than that of this process.
 pub(crate) fn check_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
     match getrlimit(of_kernel(resource)).maximum {
-        Some(highest) if number(limit).is_none_or(|wanted| wanted > highest) => Err(ExecError::Limit { resource, limit, highest }),
+        Some(highest) if number(limit).is_none_or(|wanted| wanted > highest) => {
+            Err(ExecError::Limit { resource, limit, highest })
+        }
         _ => Ok(()),
     }
 }

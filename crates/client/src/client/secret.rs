@@ -1,6 +1,9 @@
-use icefield_api::operations::{GetBackupKey, GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret};
+use icefield_api::operations::{
+    GetBackupKey, GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret,
+};
 use icefield_api::{
-    BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest,
+    BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretAnswer,
+    SecretList, SecretRequest, ServerKeyRequest,
 };
 use icefield_spec::Name;
 

@@ -247,7 +247,8 @@ fn a_driver_that_no_agent_has_fails_it_at_once() {
     let mut next = web(2, "v2-crash", 2);
     let command = vec!["run".to_owned(), "v2-crash".to_owned()];
     let package = icefield_spec::NixSource::Reference("web".into());
-    next.services.get_mut("web").unwrap().unit.run = icefield_spec::Run::Nix { package, command, closures: Default::default() };
+    next.services.get_mut("web").unwrap().unit.run =
+        icefield_spec::Run::Nix { package, command, closures: Default::default() };
     world.apply(&next);
     let took = world.until(20_000, |world| world.rollout() == RolloutState::RollingBack);
     assert!(took < 1_500, "{took} ms");

@@ -8,30 +8,32 @@ use clap::Args;
 use icefield_nix::{Configuration, Nix, NixError};
 use icefield_spec::{Bytes, Cpu, Name};
 
+use super::import_compose;
 use crate::building::NixArguments;
 use crate::command_error::CommandError;
 use crate::imported::{Imported, name_of};
 use crate::output;
 
-/// Writes a file for machines that a Nix flake already configures
+/// Writes a file for a Compose project, or for the machines of a Nix flake
 ///
-/// Each of its `nixosConfigurations` becomes a node with a base of its own, which is that configuration: `icefield build` and
+/// The services of a Compose file become services and jobs, with a note on everything that is left out. Each of a flake's
+/// `nixosConfigurations` becomes a node with a base of its own, which is that configuration: `icefield build` and
 /// `apply` then bring the machine to the same system as `nixos-rebuild --flake`.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The flake: a folder, or a reference like github:me/infra
-    #[arg(value_name = "FLAKE", default_value = ".")]
+    /// A Compose file, a folder with a flake or a Compose file, or a flake reference like github:me/infra
+    #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
     /// The file to write, which must not exist yet; without it, the declaration is printed
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// The cluster's name; without it, that of the flake
+    /// The cluster's name; without it, that of the project or the flake
     #[arg(long, value_name = "NAME")]
     cluster: Option<Name>,
-    /// The CPU to declare for each node
+    /// The CPU to declare for each node of a flake
     #[arg(long, value_name = "CORES", default_value = "1")]
     cpu: Cpu,
-    /// The memory to declare for each node
+    /// The memory to declare for each node of a flake
     #[arg(long, value_name = "SIZE", default_value = "1GiB")]
     memory: Bytes,
     #[command(flatten)]
@@ -42,6 +44,15 @@ pub(crate) struct ImportArgs {
 const AT_A_TIME: usize = 4;
 
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
+    if let Some(file) = import_compose::find(Path::new(&arguments.flake)) {
+        let cluster = arguments.cluster.as_ref().map(Name::as_str);
+        let text = import_compose::declaration(&file, arguments.out.as_deref(), cluster)?;
+        match &arguments.out {
+            Some(path) => write(path, &text)?,
+            None => output::content(&text)?,
+        }
+        return Ok(0);
+    }
     let failed = |error: NixError| CommandError::new("cannot import").cause(error.to_string());
     let folder = folder(&arguments.flake)?;
     let flake = folder.as_ref().map_or_else(|| arguments.flake.clone(), |folder| folder.display().to_string());

@@ -19,6 +19,7 @@ pub(crate) mod explain;
 pub(crate) mod following;
 pub(crate) mod history;
 pub(crate) mod import;
+mod import_compose;
 pub(crate) mod job;
 pub(crate) mod join_token;
 pub(crate) mod login;

@@ -91,9 +91,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             )
             .hint("`icefield dev FILE` starts one; --server URL names another"));
         }
-        None => {
-            icefield_cluster::view::offline_report(&spec.resolve()).0
-        }
+        None => icefield_cluster::view::offline_report(&spec.resolve()).0,
     };
     if arguments.json.json {
         output::json(&report)?;

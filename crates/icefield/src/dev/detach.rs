@@ -9,8 +9,8 @@ use console::Term;
 use icefield_client::Client;
 use icefield_spec::{Revision, Spec};
 
-use super::runnable::leave_out_unrunnable;
 use super::layout::Layout;
+use super::runnable::leave_out_unrunnable;
 use super::sample::nodes_to_start;
 use super::secrets::UNSET;
 use super::session::{Options, already_running, refuse_second};

@@ -3,8 +3,8 @@ use icefield_spec::{Run, Spec, Unit};
 
 use crate::building::NixArguments;
 use crate::command_error::CommandError;
-use crate::guest_arguments::GuestArguments;
 use crate::environment::variable;
+use crate::guest_arguments::GuestArguments;
 
 /// Removes the services and jobs from `spec` that this machine lacks a program for. Returns a line about each.
 ///
@@ -12,12 +12,16 @@ use crate::environment::variable;
 /// Nothing would be left, or the others need them.
 pub(super) fn leave_out_unrunnable(spec: &mut Spec, nix: &NixArguments) -> Result<Vec<String>, CommandError> {
     let path = variable("PATH").unwrap_or_default();
-    let drivers = Agent::drivers_here(&path.to_string_lossy(), nix.config(), &GuestArguments::from_environment().config());
+    let drivers =
+        Agent::drivers_here(&path.to_string_lossy(), nix.config(), &GuestArguments::from_environment().config());
     let lacks = |unit: &Unit| {
         // NixOS modules depend on the options of the agents. Placement says so.
         let own = Some(unit.run.driver()).filter(|_| !unit.run.is_node_wide());
         let nix = unit.run.closures().filter(|_| own.is_some()).map(|_| "nix");
-        own.into_iter().chain(nix).find(|needed| !drivers.iter().any(|driver| driver == needed)).and_then(Run::needs_of_driver)
+        own.into_iter()
+            .chain(nix)
+            .find(|needed| !drivers.iter().any(|driver| driver == needed))
+            .and_then(Run::needs_of_driver)
     };
     let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));

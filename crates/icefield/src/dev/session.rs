@@ -12,12 +12,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use super::runnable::leave_out_unrunnable;
 use super::apply_loop::{apply, set_given, wait_for_agents};
 use super::cluster::DevCluster;
 use super::followed_apply::FollowedApply;
 use super::layout::{Layout, Running};
 use super::registry::Registry;
+use super::runnable::leave_out_unrunnable;
 use super::sample::{MAX_AGENTS, nodes_to_start};
 use super::secrets::{DevSecrets, UNSET};
 use super::stop::{remove_traces, sweep};
@@ -242,10 +242,12 @@ impl Session<'_> {
             };
             let scope = Scope { folder: source.folder(), bases: false };
             let listener = BuildLines { lines, stop };
-            let built = leave_out_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(|left_out| {
-                left_out.iter().for_each(|line| listener.note(line));
-                build.build(&mut evaluated.spec, &scope, &listener)
-            });
+            let built = leave_out_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(
+                |left_out| {
+                    left_out.iter().for_each(|line| listener.note(line));
+                    build.build(&mut evaluated.spec, &scope, &listener)
+                },
+            );
             match built {
                 Ok(Builds { watched, .. }) => evaluated.files.extend(watched),
                 Err(BuildFailure { error, watched }) => {

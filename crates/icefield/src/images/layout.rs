@@ -61,7 +61,10 @@ fn read_docker(store: &ImageStore<'_>, folder: &Path) -> io::Result<StoredImage>
     let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&folder.join("manifest.json"))?)?;
     let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MOST_LAYERS);
     let image = image.ok_or_else(|| io::Error::other("it has no image, or one with too many layers"))?;
-    let file = |name: &str| match Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+    let file = |name: &str| match Path::new(name)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+    {
         true => Ok(folder.join(name)),
         false => Err(io::Error::other(format!("it names {name:?}, which is outside of it"))),
     };

@@ -21,7 +21,11 @@ pub(super) fn find(
     if let (Some((secret, namespace)), Some(cluster)) = (secret, cluster)
         && let Some(client) = connect::find(cluster)?
     {
-        let request = RegistryLoginRequest { secret: secret.clone(), namespace: namespace.cloned(), registry: registry.to_owned() };
+        let request = RegistryLoginRequest {
+            secret: secret.clone(),
+            namespace: namespace.cloned(),
+            registry: registry.to_owned(),
+        };
         return Ok(Some(connect::runtime()?.block_on(client.registry_login(&request))?));
     }
     let below = |name: &str, file: &str| variable(name).map(|folder| PathBuf::from(folder).join(file));

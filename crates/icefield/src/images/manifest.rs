@@ -87,7 +87,9 @@ fn store_for(
     depth: u32,
 ) -> io::Result<Option<ImageFiles>> {
     let document = serde_json::from_slice(document);
-    match document.map_err(|_| io::Error::other("its manifest has neither the format of OCI nor Docker's second one"))? {
+    match document
+        .map_err(|_| io::Error::other("its manifest has neither the format of OCI nor Docker's second one"))?
+    {
         Document::Index { .. } if depth >= DEEPEST => Err(io::Error::other("its indexes nest too deeply")),
         Document::Index { manifests } => {
             let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));

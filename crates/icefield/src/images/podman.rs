@@ -57,9 +57,15 @@ pub(super) fn build(
 }
 
 /// Stores an image that this user's Podman has.
-pub(super) fn take_local(store: &ImageStore<'_>, name: &str, sources: &ImageSources<'_>) -> Result<StoredImage, CommandError> {
-    let id = run(Command::new("podman").args(["--log-level=error", "image", "inspect", "--format={{.Id}}", name]), sources);
-    id.and_then(|id| export(store, &id, sources)).map_err(|error| failure(format!("cannot take {name} from Podman"), &error))
+pub(super) fn take_local(
+    store: &ImageStore<'_>,
+    name: &str,
+    sources: &ImageSources<'_>,
+) -> Result<StoredImage, CommandError> {
+    let id =
+        run(Command::new("podman").args(["--log-level=error", "image", "inspect", "--format={{.Id}}", name]), sources);
+    id.and_then(|id| export(store, &id, sources))
+        .map_err(|error| failure(format!("cannot take {name} from Podman"), &error))
 }
 
 fn failure(message: String, error: &io::Error) -> CommandError {
@@ -86,7 +92,8 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
     let spawned = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
     // The pipe ends only when the command has given up its ends, too.
     command.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut child = spawned.map_err(|error| io::Error::other(format!("cannot start podman (Debian: apt install podman): {error}")))?;
+    let mut child = spawned
+        .map_err(|error| io::Error::other(format!("cannot start podman (Debian: apt install podman): {error}")))?;
     let (sender, lines) = mpsc::sync_channel(64);
     std::thread::spawn(move || {
         let mut output = BufReader::new(output);
@@ -128,7 +135,12 @@ fn files_below(top: &Path) -> Vec<PathBuf> {
     while let Some(path) = found.get(at).filter(|_| found.len() < WATCHED) {
         let entries = if path.is_symlink() { None } else { fs::read_dir(path).ok() };
         let entries = entries.into_iter().flatten().flatten();
-        found.extend(entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).map(|entry| entry.path()).take(WATCHED));
+        found.extend(
+            entries
+                .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
+                .map(|entry| entry.path())
+                .take(WATCHED),
+        );
         at += 1;
     }
     found

@@ -43,7 +43,8 @@ pub(super) fn pull(
     let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pull {reference}"), error);
     // A mirror does not have private images, and must not get their logins.
     let mirror = sources.mirror.filter(|_| secret.is_none());
-    let base = Url::parse(&mirror.map_or_else(|| base_url(&reference.registry), str::to_owned)).map_err(|error| failed(&error))?;
+    let base = Url::parse(&mirror.map_or_else(|| base_url(&reference.registry), str::to_owned))
+        .map_err(|error| failed(&error))?;
     let host = if mirror.is_some() { base.authority() } else { &reference.registry };
     let login = login::find(host, secret, sources.cluster)?;
     let options = HttpOptions { redirects: true, connect: PAUSE, separate_connections: true, ..HttpOptions::default() };
@@ -66,8 +67,9 @@ pub(super) fn pull(
         })
     });
     pulled.map_err(|error| match error.kind() {
-        io::ErrorKind::PermissionDenied => failed(&error)
-            .hint(format!("check its name; for a private image, use `podman login {host}`, or credentials = secret(…)")),
+        io::ErrorKind::PermissionDenied => failed(&error).hint(format!(
+            "check its name; for a private image, use `podman login {host}`, or credentials = secret(…)"
+        )),
         _ => failed(&error),
     })
 }
@@ -138,7 +140,9 @@ impl Registry {
     }
 
     fn authorize(&self, challenge: &str) -> io::Result<Authorization> {
-        let Some(realm) = parameter(challenge, "realm").filter(|_| challenge.to_ascii_lowercase().starts_with("bearer ")) else {
+        let Some(realm) =
+            parameter(challenge, "realm").filter(|_| challenge.to_ascii_lowercase().starts_with("bearer "))
+        else {
             return Ok(Authorization::Login);
         };
         let mut url = Url::parse(realm).map_err(io::Error::other)?;
@@ -150,7 +154,9 @@ impl Registry {
         self.read(answer, LARGEST_DOCUMENT, &mut text)?;
         let answer: serde_json::Value = serde_json::from_slice(&text)?;
         let token = answer["token"].as_str().or(answer["access_token"].as_str());
-        token.map(|token| Authorization::Token(token.to_owned())).ok_or_else(|| io::Error::other("the registry gives no token"))
+        token
+            .map(|token| Authorization::Token(token.to_owned()))
+            .ok_or_else(|| io::Error::other("the registry gives no token"))
     }
 
     /// Adds the login to a request, unless others could read it on the way.
@@ -165,7 +171,8 @@ impl Registry {
     fn request(&self, method: Method, url: &Url) -> io::Result<RequestBuilder> {
         // A registry with TLS cannot send this client to an address without it.
         let is_plain = url.scheme() == "http" && self.base.starts_with("http:");
-        let client = if is_plain { &self.plain } else { self.tls.as_ref().map_err(|error| io::Error::other(error.clone()))? };
+        let client =
+            if is_plain { &self.plain } else { self.tls.as_ref().map_err(|error| io::Error::other(error.clone()))? };
         Ok(client.request(method, url.clone()))
     }
 
@@ -182,10 +189,15 @@ impl Registry {
             while let Some(piece) = timeout(PAUSE, answer.chunk()).await.map_err(|_| silence())?.map_err(unreachable)? {
                 size += piece.len() as u64;
                 if size > largest {
-                    return Err(io::Error::other(format!("the registry sends more than the {largest} bytes that it may")));
+                    return Err(io::Error::other(format!(
+                        "the registry sends more than the {largest} bytes that it may"
+                    )));
                 }
                 if size < started.elapsed().as_secs().saturating_sub(30) * SLOWEST {
-                    return Err(io::Error::other(format!("the registry sends less than {} KiB a second", SLOWEST >> 10)));
+                    return Err(io::Error::other(format!(
+                        "the registry sends less than {} KiB a second",
+                        SLOWEST >> 10
+                    )));
                 }
                 to.write_all(&piece)?;
             }

@@ -62,9 +62,14 @@ impl<'a> ImageStore<'a> {
     }
 
     /// Returns the image that was stored for `key` if all its packages are still here, and else has `get` store it.
-    pub(super) fn image(&self, key: &impl Serialize, get: impl FnOnce() -> io::Result<StoredImage>) -> io::Result<StoredImage> {
+    pub(super) fn image(
+        &self,
+        key: &impl Serialize,
+        get: impl FnOnce() -> io::Result<StoredImage>,
+    ) -> io::Result<StoredImage> {
         let record = self.records.join(Revision::of(&(key, self.systems)).to_string());
-        let is_here = |image: &StoredImage| image.systems.values().flat_map(ImageFiles::paths).all(|path| self.has(path));
+        let is_here =
+            |image: &StoredImage| image.systems.values().flat_map(ImageFiles::paths).all(|path| self.has(path));
         if let Some(image) = read_record(&record).filter(is_here) {
             let _ = File::open(record).and_then(|file| file.set_modified(SystemTime::now()));
             return Ok(image);
@@ -76,7 +81,11 @@ impl<'a> ImageStore<'a> {
     }
 
     /// Returns the package with a layer or a configuration. `write` creates its file, unless one with `digest` is here.
-    pub(super) fn blob(&self, digest: Option<&str>, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<StorePath> {
+    pub(super) fn blob(
+        &self,
+        digest: Option<&str>,
+        write: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<StorePath> {
         let record = digest.map(|digest| self.records.join(digest.replace(':', "-")));
         if let Some(path) = record.as_deref().and_then(read_record).filter(|path| self.has(path)) {
             return Ok(path);

@@ -39,11 +39,17 @@ pub(super) fn pack(
 }
 
 /// Packs the single file `path` below `base`.
-pub(super) fn pack_file(packages: &Packages, base: &Path, path: &str, watched: &mut Vec<PathBuf>) -> Result<StorePath, CommandError> {
+pub(super) fn pack_file(
+    packages: &Packages,
+    base: &Path,
+    path: &str,
+    watched: &mut Vec<PathBuf>,
+) -> Result<StorePath, CommandError> {
     watched.push(base.join(path));
     let file = within(base, path)?;
     if !file.is_file() {
-        return Err(CommandError::new(format!("{} is no file", file.display())).hint(format!("for a folder, write folder({path:?})")));
+        return Err(CommandError::new(format!("{} is no file", file.display()))
+            .hint(format!("for a folder, write folder({path:?})")));
     }
     let folder = file.parent().unwrap_or(&file);
     let packed = packages.pack(folder, &mut |entry| entry == file);
@@ -53,7 +59,8 @@ pub(super) fn pack_file(packages: &Packages, base: &Path, path: &str, watched: &
 /// Returns the real path of `path` below `base`. The project may be a stranger's, whose link would ship this user's own files.
 pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let real = |path: PathBuf| {
-        std::fs::canonicalize(&path).map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
+        std::fs::canonicalize(&path)
+            .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
     };
     let (project, found) = (real(base.join("."))?, real(base.join(path))?);
     if !found.starts_with(&project) {

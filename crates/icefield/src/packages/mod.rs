@@ -30,7 +30,8 @@ pub(crate) fn open() -> Result<Packages, CommandError> {
 pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, BuildFailure> {
     let services = spec.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
     let units = services.chain(spec.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit)));
-    let mut unpacked: Vec<_> = units.flat_map(|(name, unit)| unsent(unit).map(move |package| (name, package))).collect();
+    let mut unpacked: Vec<_> =
+        units.flat_map(|(name, unit)| unsent(unit).map(move |package| (name, package))).collect();
     if unpacked.is_empty() {
         return Ok(Vec::new());
     }

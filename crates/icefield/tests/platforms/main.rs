@@ -18,6 +18,7 @@ mod cluster;
 mod debian;
 mod guest;
 mod image;
+mod microvms;
 mod reboot;
 
 use std::process::Command;

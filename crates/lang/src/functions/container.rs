@@ -47,7 +47,12 @@ pub(crate) static CONTAINER: Function = Function {
                 "None",
                 "A secret with the login for the registry, as `podman login --authfile` writes it.",
             ),
-            optional("isolation", "\"vm\"", "\"namespaces\"", "\"vm\" gives each replica a virtual machine of its own."),
+            optional(
+                "isolation",
+                "\"vm\"",
+                "\"namespaces\"",
+                "\"vm\" gives each replica a virtual machine of its own.",
+            ),
             VM_PARAMETERS[0],
             VM_PARAMETERS[1],
             VM_PARAMETERS[2],
@@ -68,7 +73,11 @@ pub(crate) static DOCKERFILE: Function = Function {
         name: "dockerfile",
         summary: "An image for container() that `podman build` makes, on the machine that runs `icefield apply`.",
         parameters: &[
-            positional("context", "\"app\"", "The folder with the build's files, relative to the file that calls this."),
+            positional(
+                "context",
+                "\"app\"",
+                "The folder with the build's files, relative to the file that calls this.",
+            ),
             optional(
                 "file",
                 "\"app/Dockerfile.prod\"",

@@ -12,7 +12,12 @@ use crate::docs::{FunctionDoc, ParameterDoc, optional, optional_positional};
 
 /// The parameters that [`vm_settings`] reads.
 pub(super) const VM_PARAMETERS: [ParameterDoc; 3] = [
-    optional("vmm", "\"firecracker\"", "\"qemu\"", "The program that runs the virtual machine: \"qemu\" or \"firecracker\"."),
+    optional(
+        "vmm",
+        "\"firecracker\"",
+        "\"qemu\"",
+        "The program that runs the virtual machine: \"qemu\" or \"firecracker\".",
+    ),
     optional("vcpus", "2", "None", "The number of virtual processors; by default the service's cpu, rounded up."),
     optional("boot_timeout", "\"30s\"", "\"2m\"", "The longest time until the guest is ready."),
 ];
@@ -34,7 +39,12 @@ pub(crate) static MICROVM: Function = Function {
                 "The root file system: a file with a raw disk, folder(), or fetch(). Each start gets a fresh copy.",
             ),
             optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Further words for the kernel's command line."),
-            optional("ready", "\"login:\"", "\"icefield: ready\"", "The text on the console that shows that the guest is ready."),
+            optional(
+                "ready",
+                "\"login:\"",
+                "\"icefield: ready\"",
+                "The text on the console that shows that the guest is ready.",
+            ),
             optional(
                 "publish",
                 "{\"http\": 80}",

@@ -5,8 +5,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest, SCHEMA, SecretAnswer, SecretList,
-    SecretRequest, SecretValue, ServerKeyRequest,
+    BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
+    SCHEMA, SecretAnswer, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
 };
 use icefield_cluster::State as Agreed;
 use icefield_cluster::access::{Caller, NewSecretRead};

@@ -152,7 +152,8 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
     let units = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let mut units = units.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
     // Any agent will do: an earlier one has no driver for them, so they are never in its plan.
-    let sandbox = units.clone().find(|(_, unit)| unit.run.is_sandboxed()).map(|(name, _)| (name, SANDBOXES, PLAN_SCHEMA));
+    let sandbox =
+        units.clone().find(|(_, unit)| unit.run.is_sandboxed()).map(|(name, _)| (name, SANDBOXES, PLAN_SCHEMA));
     let newest = units.find(|(_, unit)| unit.needs_newest_release()).map(|(name, _)| (name, SETTINGS, SETTINGS_SCHEMA));
     let sink = spec.log_sinks.keys().next().map(|name| (name, LOG_SINKS, LOG_SINKS_SCHEMA));
     for (name, commands, plans) in newest.into_iter().chain(sink).chain(sandbox) {

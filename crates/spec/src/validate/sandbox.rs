@@ -72,7 +72,9 @@ impl Check<'_> {
         let is_whole = |files: &ImageFiles| {
             files.layers.len() <= ImageFiles::MOST_LAYERS && files.paths().all(crate::StorePath::is_package)
         };
-        if !ImageReference::is_digest(&stored.digest) || stored.systems.len() > 16 || !stored.systems.values().all(is_whole)
+        if !ImageReference::is_digest(&stored.digest)
+            || stored.systems.len() > 16
+            || !stored.systems.values().all(is_whole)
         {
             self.report(at, "this is not an image as `icefield build` stores it");
         }
@@ -136,7 +138,8 @@ impl Check<'_> {
             !matches!(part, "" | "." | "..") && !part.contains(|c: char| c.is_control() || ":,\"".contains(c))
         };
         let is_root = path == "/";
-        if path.len() > 1_000 || !(is_root || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain))) {
+        if path.len() > 1_000 || !(is_root || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)))
+        {
             self.report(at, format!("{path:?} is not a whole path")).help =
                 Some("write it like \"/var/lib/data\", without ':', ',', '..' and a '/' at its end".into());
         }
@@ -152,8 +155,11 @@ impl Check<'_> {
                 Some("write NixOS modules that run it, and give them to microvm()".into());
         }
         if unit.process.privileges().next().is_some() {
-            self.report(format!("{path}.process"), "groups and capabilities of the node mean nothing in a virtual machine")
-                .help = Some("leave them out; root has all capabilities there".into());
+            self.report(
+                format!("{path}.process"),
+                "groups and capabilities of the node mean nothing in a virtual machine",
+            )
+            .help = Some("leave them out; root has all capabilities there".into());
         }
         if vm.snapshot && (vm.vmm != Vmm::Qemu || !unit.volumes.is_empty()) {
             self.report(&at, "a snapshot needs QEMU, and a service without volumes").help =
@@ -185,7 +191,11 @@ impl Check<'_> {
         if machine.cmdline.len() > LONGEST_CMDLINE || machine.cmdline.contains(char::is_control) {
             self.report(&at, format!("cmdline is one line of at most {LONGEST_CMDLINE} bytes"));
         }
-        if machine.ready.as_ref().is_some_and(|text| !(1..=200).contains(&text.len()) || text.contains(char::is_control)) {
+        if machine
+            .ready
+            .as_ref()
+            .is_some_and(|text| !(1..=200).contains(&text.len()) || text.contains(char::is_control))
+        {
             self.report(&at, "ready is a part of one line on the console, of at most 200 bytes");
         }
         if machine.vm.snapshot {
@@ -223,8 +233,11 @@ impl Check<'_> {
         for (port, number) in publish {
             if !unit.ports.contains_key(port) {
                 let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
-                self.report(at, format!("it publishes the port {:?}, which the service does not have", port.as_str()))
-                    .help = near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
+                self.report(
+                    at,
+                    format!("it publishes the port {:?}, which the service does not have", port.as_str()),
+                )
+                .help = near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
             } else if *number == 0 {
                 self.report(at, "no program can listen on port 0");
             }

@@ -65,7 +65,10 @@ fn join_file_system(home: &ReplicaHome) -> io::Result<()> {
     set_thread_res_uid(user, user, user)?;
     if user.is_root() {
         let kept = CapabilitySet::DAC_OVERRIDE | CapabilitySet::FOWNER;
-        set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() })?;
+        set_capabilities(
+            None,
+            CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() },
+        )?;
     }
     rustix::process::umask(Mode::from_raw_mode(0o022));
     // The folder may have been deleted. Relative paths then begin at the root.

@@ -25,7 +25,9 @@ use tokio::net::UnixListener;
 use super::order::ContainerNetwork;
 use crate::data::ReplicaHome;
 use crate::driver::sandbox::resolver::Resolver;
-use crate::driver::sandbox::{Doing as _, Forward, NAME_SERVER, Tap, UserNetwork, delete, listening_address, netlink, text};
+use crate::driver::sandbox::{
+    Doing as _, Forward, NAME_SERVER, Tap, UserNetwork, delete, listening_address, netlink, text,
+};
 use crate::shim::{RunOrder, fail};
 
 /// The monitor's socket, in the replica's folder. Only the agent's user can reach it.
@@ -65,7 +67,14 @@ impl<'a> NetworkSetup<'a> {
         fs::write("resolv.conf", resolver.unwrap_or_else(|| format!("nameserver {NAME_SERVER}\n")))?;
         fs::set_permissions("resolv.conf", fs::Permissions::from_mode(0o644))?;
         let listener = UnixListener::bind(SOCKET)?;
-        Ok(Self { order, folder, forwards, is_in_user_space: is_local || !geteuid().is_root(), listener, running: None })
+        Ok(Self {
+            order,
+            folder,
+            forwards,
+            is_in_user_space: is_local || !geteuid().is_root(),
+            listener,
+            running: None,
+        })
     }
 
     /// Adds the options that come before `run`.
@@ -84,7 +93,8 @@ impl<'a> NetworkSetup<'a> {
             options.push("--network=none".into());
         } else {
             options.push("--network=bridge".into());
-            options.extend(self.forwards.iter().map(|one| format!("--publish={}:{}/{}", one.from, one.to, one.protocol)));
+            options
+                .extend(self.forwards.iter().map(|one| format!("--publish={}:{}/{}", one.from, one.to, one.protocol)));
         }
         options
     }
@@ -105,7 +115,8 @@ impl<'a> NetworkSetup<'a> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         recvmsg(&hook, &mut [IoSliceMut::new(&mut pid)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-        if let (Some(resolver), Some(RecvAncillaryMessage::ScmRights(mut sockets))) = (&self.order.resolver, control.drain().next())
+        if let (Some(resolver), Some(RecvAncillaryMessage::ScmRights(mut sockets))) =
+            (&self.order.resolver, control.drain().next())
             && let (Some(udp), Some(tcp)) = (sockets.next(), sockets.next())
         {
             resolver.serve(udp.into(), tcp.into())?;
@@ -136,7 +147,11 @@ fn call_monitor(folder: &Path, is_local: bool) -> io::Result<()> {
     let mut monitor = UnixStream::connect(SOCKET).doing("reach the monitor")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).doing("enter its network")?;
-    if is_local { netlink::share_loopback()? } else { netlink::set_up_loopback()? }
+    if is_local {
+        netlink::share_loopback()?
+    } else {
+        netlink::set_up_loopback()?
+    }
     let (udp, tcp) = Resolver::bind()?;
     let sockets = [udp.as_fd(), tcp.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];

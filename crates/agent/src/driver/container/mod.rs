@@ -71,7 +71,12 @@ impl Driver for ContainerDriver {
         let secrets = secrets_of(order)?;
         let container = sandbox::settings(order).map_err(ExecError::Sandbox)?;
         // Podman needs the agent's privileges, and more memory than the container may have.
-        monitor_main(home, supervisor, || Ok(()), async |monitor| run::run(monitor, order, home, container, secrets).await)
+        monitor_main(
+            home,
+            supervisor,
+            || Ok(()),
+            async |monitor| run::run(monitor, order, home, container, secrets).await,
+        )
     }
 
     fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {

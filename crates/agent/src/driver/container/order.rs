@@ -50,9 +50,8 @@ struct Root {
 
 pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
     let Run::Container(container) = &launch.unit.run else { return Err(NotStarted::for_good("it is no container")) };
-    let podman = Podman::find(&host.home).ok_or_else(|| {
-        NotStarted::for_now("somebody has deleted Podman's folder in memory; restart the agent")
-    })?;
+    let podman = Podman::find(&host.home)
+        .ok_or_else(|| NotStarted::for_now("somebody has deleted Podman's folder in memory; restart the agent"))?;
     let mut root = match container.image {
         Image::Nix { .. } => closure_root(host, launch, container, &podman)?,
         _ => image_root(host, launch, container)?,
@@ -144,8 +143,12 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, NotStarted> {
     }
     // Podman would set these two higher than the agent's own, which are the operator's.
     let mut limits = process.limits.clone();
-    for (resource, own) in [(LimitedResource::Nofile, Resource::Nofile), (LimitedResource::Nproc, Resource::Nproc)] {
-        limits.entry(resource).or_insert(getrlimit(own).maximum.map_or(Limit::Unlimited, Limit::AtMost));
+    let highest = |resource| getrlimit(resource).maximum;
+    // Podman lowers its own limit to the number of process ids, and may not be able to raise it again.
+    let ids = fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse().ok());
+    let processes = highest(Resource::Nproc).into_iter().chain(ids).min();
+    for (resource, own) in [(LimitedResource::Nofile, highest(Resource::Nofile)), (LimitedResource::Nproc, processes)] {
+        limits.entry(resource).or_insert(own.map_or(Limit::Unlimited, Limit::AtMost));
     }
     for (resource, limit) in limits {
         crate::shim::check_limit(resource, limit).map_err(NotStarted::for_good)?;
@@ -173,10 +176,14 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
             ContainerMount::Package { package } => {
                 bind(&package_folder(host, package).map_err(NotStarted::for_good)?, target, "ro")
             }
-            ContainerMount::Node { path, writable } => bind(Path::new(path), target, if *writable { "rw" } else { "ro" }),
+            ContainerMount::Node { path, writable } => {
+                bind(Path::new(path), target, if *writable { "rw" } else { "ro" })
+            }
         });
     }
-    options.extend(launch.unit.files.keys().map(|path| bind(&launch.files.join(path.trim_start_matches('/')), path, "ro")));
+    options.extend(
+        launch.unit.files.keys().map(|path| bind(&launch.files.join(path.trim_start_matches('/')), path, "ro")),
+    );
     if !launch.unit.uses.is_empty() {
         options.push(bind(launch.endpoints, ENDPOINTS, "ro"));
     }

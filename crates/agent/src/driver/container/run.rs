@@ -62,7 +62,12 @@ pub(super) async fn run(
     let conmon = read_pid(CONMON_PID)?;
     let first = first_process(conmon)?;
     monitor.set_ready()?;
-    let running = RunningContainer { conmon, first, network: network.and_then(|network| network.process()), stop: container.stop };
+    let running = RunningContainer {
+        conmon,
+        first,
+        network: network.and_then(|network| network.process()),
+        stop: container.stop,
+    };
     if is_stopped {
         running.stop();
     }
@@ -151,7 +156,8 @@ fn add_variables(
         stored.extend([secret.as_str(), "\n"]);
         fs::write(SECRETS, &stored)?;
         write(value)?;
-        let created = run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
+        let created =
+            run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
         created.doing(format_args!("give it the variable {name}"))?;
         command.arg(format!("--secret={secret},type=env,target={name}"));
     }

@@ -30,7 +30,8 @@ pub(super) struct BootFiles {
 
 impl BootFiles {
     pub(super) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, NotStarted> {
-        let program = host.program.clone().ok_or_else(|| NotStarted::for_good("the agent cannot read its own program"))?;
+        let program =
+            host.program.clone().ok_or_else(|| NotStarted::for_good("the agent cannot read its own program"))?;
         let mut files = Self {
             kernel: PathBuf::new(),
             initrd: None,

@@ -58,7 +58,11 @@ pub(super) fn make(host: &DriverHost, file: &Path, source: &Source) -> io::Resul
 }
 
 /// Has `write` create a file in an empty folder, and moves it to `file`, unless that exists.
-pub(super) fn write_whole(host: &DriverHost, file: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn write_whole(
+    host: &DriverHost,
+    file: &Path,
+    write: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
     if file.exists() {
         return Ok(());
     }

@@ -39,10 +39,12 @@ pub(super) struct MicrovmDriver {
     runs_images: bool,
 }
 
-pub(super) const MICROVM_QEMU: MicrovmDriver = MicrovmDriver { name: "microvm-qemu", vmm: Vmm::Qemu, runs_images: false };
+pub(super) const MICROVM_QEMU: MicrovmDriver =
+    MicrovmDriver { name: "microvm-qemu", vmm: Vmm::Qemu, runs_images: false };
 pub(super) const MICROVM_FIRECRACKER: MicrovmDriver =
     MicrovmDriver { name: "microvm-firecracker", vmm: Vmm::Firecracker, runs_images: false };
-pub(super) const CONTAINER_QEMU: MicrovmDriver = MicrovmDriver { name: "container-qemu", vmm: Vmm::Qemu, runs_images: true };
+pub(super) const CONTAINER_QEMU: MicrovmDriver =
+    MicrovmDriver { name: "container-qemu", vmm: Vmm::Qemu, runs_images: true };
 pub(super) const CONTAINER_FIRECRACKER: MicrovmDriver =
     MicrovmDriver { name: "container-firecracker", vmm: Vmm::Firecracker, runs_images: true };
 

@@ -83,18 +83,21 @@ impl Hardware {
         let vm = unit.run.vm().copied().unwrap_or_default();
         // The root of a NixOS guest is in memory, and its disk is the store.
         let root = files.root.clone().map(if files.closure.is_some() { Disk::ReadOnly } else { Disk::Copy });
-        let mut disks: Vec<Disk> = root.into_iter().chain([Disk::Identity, Disk::ReadOnly(files.tools.clone())]).collect();
+        let mut disks: Vec<Disk> =
+            root.into_iter().chain([Disk::Identity, Disk::ReadOnly(files.tools.clone())]).collect();
         let identity = device(disks.len() - 2);
         let tools = device(disks.len() - 1);
         disks.extend(files.packages.iter().map(|(disk, _)| Disk::ReadOnly(disk.clone())));
         // After a panic the guest restarts at once, which ends the VMM.
         let reboot = if vm.vmm == Vmm::Qemu { "t" } else { "k" };
-        let mut cmdline = format!("console=ttyS0 quiet panic=-1 reboot={reboot} icefield.identity={identity}");
+        let mut cmdline =
+            format!("console=ttyS0 quiet loglevel=3 panic=-1 reboot={reboot} icefield.identity={identity}");
         match &unit.run {
             Run::Microvm(machine) => cmdline.extend([" ", files.cmdline.trim(), " ", &machine.cmdline]),
             _ => {
                 let words = disks::command(host, "");
-                cmdline += &format!(" loglevel=1 root={tools} ro fastboot init={} -- {} init", words[0], words[1..].join(" "));
+                cmdline +=
+                    &format!(" loglevel=1 root={tools} ro fastboot init={} -- {} init", words[0], words[1..].join(" "));
             }
         }
         let by_cpu = unit.cpu.millis().div_ceil(1_000).clamp(1, VmSettings::MOST_VCPUS.into());
@@ -139,13 +142,21 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
         Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::READY.to_owned()))),
         _ => return Err(NotStarted::for_good("it is no virtual machine")),
     };
-    let channel = channel().map_err(|error| NotStarted::for_now(format!("no port is free for its commands: {error}")))?;
+    let channel =
+        channel().map_err(|error| NotStarted::for_now(format!("no port is free for its commands: {error}")))?;
     let mut resolver = Resolver::of(host, launch);
     // The guest has a 127.0.0.1 of its own, and reaches that of the node by its router.
     if let Some(resolver) = resolver.as_mut().filter(|resolver| resolver.upstream.ip() == Ipv4Addr::LOCALHOST) {
         resolver.upstream.set_ip(GATEWAY.into());
     }
-    let guest = GuestOrder { host_name: host_name(launch), token: channel.token.clone(), resolver, disks, program, ..GuestOrder::default() };
+    let guest = GuestOrder {
+        host_name: host_name(launch),
+        token: channel.token.clone(),
+        resolver,
+        disks,
+        program,
+        ..GuestOrder::default()
+    };
     let settings = MachineOrder {
         hardware,
         forwards: forwards(launch),
@@ -189,7 +200,8 @@ fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Res
         _ => None,
     });
     let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
-    let surroundings = Surroundings::new(unit, launch.variables, VOLUMES.as_ref(), false).map_err(NotStarted::for_good)?;
+    let surroundings =
+        Surroundings::new(unit, launch.variables, VOLUMES.as_ref(), false).map_err(NotStarted::for_good)?;
     Ok(GuestProgram {
         arguments: image.arguments(launch, container)?,
         stop: unit.stop.unwrap_or(Stop { signal: image.stop_signal(), to: StopTarget::Main }),

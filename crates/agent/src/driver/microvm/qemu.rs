@@ -22,26 +22,35 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
-    command.args(["-machine", "microvm,acpi=on,rtc=on", "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none"]);
+    command.args([
+        "-machine",
+        "microvm,acpi=on,rtc=on",
+        "-nodefaults",
+        "-no-user-config",
+        "-no-reboot",
+        "-display",
+        "none",
+    ]);
     // The cache of translated code would otherwise grow to a gigabyte.
-    command.args(if hardware.has_kvm { ["-accel", "kvm", "-cpu", "host"] } else { ["-accel", "tcg,tb-size=64", "-cpu", "max"] });
+    command.args(if hardware.has_kvm {
+        ["-accel", "kvm", "-cpu", "host"]
+    } else {
+        ["-accel", "tcg,tb-size=64", "-cpu", "max"]
+    });
     // This machine hangs with exactly 2 GiB.
     let memory = match hardware.memory.get() >> 20 {
         2_048 => 2_046,
         other => other,
     };
     command.args(["-smp", &hardware.vcpus.to_string(), "-m", &format!("{memory}M")]);
-    command.arg("-kernel").arg(&hardware.kernel).args(["-append", &hardware.cmdline]);
+    let clock = if hardware.has_kvm { String::new() } else { emulated_clock() };
+    command.arg("-kernel").arg(&hardware.kernel).arg("-append").arg(format!("{clock}{}", hardware.cmdline));
     if let Some(initrd) = &hardware.initrd {
         command.arg("-initrd").arg(initrd);
     }
     command.args(["-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console"]);
     command.args(["-qmp", &format!("unix:{SOCKET},server=on,wait=off")]);
-    // The guest names its disks in the order of these buses.
-    let mut buses = (0..).map(|bus| format!("bus=virtio-mmio-bus.{bus}"));
-    let mut device = |command: &mut Command, device: String| {
-        command.arg("-device").arg(format!("{device},{}", buses.next().unwrap_or_default()));
-    };
+    // The guest names its disks in this order.
     for (number, disk) in hardware.disks.iter().enumerate() {
         let (file, how) = match disk {
             Disk::ReadOnly(file) => (file.clone(), "readonly=on"),
@@ -50,7 +59,7 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
             Disk::Volume(folder, _) => (volume_disk(folder), "discard=unmap"),
         };
         command.arg("-drive").arg(format!("id=disk{number},if=none,format=raw,{how},file={}", escaped(&file)));
-        device(&mut command, format!("virtio-blk-device,drive=disk{number}"));
+        command.args(["-device", &format!("virtio-blk-device,drive=disk{number}")]);
     }
     let mut network = format!("user,id=net,ipv6=off,dhcpstart={GUEST_ADDRESS}");
     for forward in forwards {
@@ -58,14 +67,26 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
         network += &format!(",hostfwd={protocol}:{address}:{port}-{GUEST_ADDRESS}:{}", forward.to);
     }
     command.args(["-netdev", &network]);
-    device(&mut command, "virtio-net-device,netdev=net".into());
-    device(&mut command, "virtio-rng-device".into());
+    command.args(["-device", "virtio-net-device,netdev=net"]);
+    command.args(["-device", "virtio-rng-device"]);
     if let Some(store) = &hardware.store {
         let share = format!("local,id=store,security_model=none,readonly=on,multidevs=remap,path={}", escaped(store));
         command.args(["-fsdev", &share]);
-        device(&mut command, "virtio-9p-device,fsdev=store,mount_tag=store".into());
+        command.args(["-device", "virtio-9p-device,fsdev=store,mount_tag=store"]);
     }
     Ok(command)
+}
+
+/// Returns the kernel's options for the clock of an emulated machine, which is that of the node's processor. A guest that measures
+/// it on a busy node fails to, and hangs.
+fn emulated_clock() -> String {
+    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the processor is.
+    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let bogomips =
+        info.lines().find_map(|line| line.strip_prefix("bogomips")?.split(':').nth(1)?.trim().parse::<f64>().ok());
+    bogomips
+        .map(|bogomips| format!("tsc_early_khz={:.0} tsc=reliable no_timer_check ", bogomips * 500.0))
+        .unwrap_or_default()
 }
 
 /// Keeps QEMU from starting programs and from gaining privileges.

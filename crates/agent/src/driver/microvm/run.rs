@@ -67,7 +67,9 @@ fn start_qemu(monitor: &Monitor, machine: &MachineOrder, identity: &IdentityDisk
     let mut command = qemu::command(&machine.hardware, &identity.path(), &machine.forwards)?;
     qemu::confine(&mut command);
     match &machine.snapshot {
-        Some(file) => monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).doing("read its snapshot")?.into()),
+        Some(file) => {
+            monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).doing("read its snapshot")?.into())
+        }
         None => monitor.spawn(&mut command, Stdio::null()),
     }
 }
@@ -101,7 +103,9 @@ fn create_volume(path: &str, folder: &Path, size: Bytes) -> io::Result<()> {
     delete(&draft)?;
     if fs::read_dir(folder)?.flatten().any(|entry| entry.file_name() != "lost+found") {
         // An empty disk beside them would look like lost data.
-        return Err(io::Error::other("it has files, and a virtual machine needs a disk; export them, and copy them in"));
+        return Err(io::Error::other(
+            "it has files, and a virtual machine needs a disk; export them, and copy them in",
+        ));
     }
     File::create_new(&draft)?.set_len(size.get())?;
     let mut format = Command::new("mke2fs");
@@ -171,7 +175,8 @@ impl RunningMachine {
                 MonitorEvent::Deadline => self.update_files(None),
             }
             // A guest that has just booted may not listen to its power button yet. A program is asked only once.
-            let repeats = if self.is_stopping { self.machine.guest.program.is_none() } else { self.machine.has_changing_files };
+            let repeats =
+                if self.is_stopping { self.machine.guest.program.is_none() } else { self.machine.has_changing_files };
             deadline = repeats.then(|| Instant::now() + INTERVAL);
         }
     }
@@ -219,7 +224,9 @@ impl RunningMachine {
             (None, Some(0)) if !self.is_ready && last.is_empty() => {
                 "the guest has ended before it was ready, without a word; it may need more memory".to_owned()
             }
-            (None, Some(0)) if !self.is_ready => format!("the guest has ended before it was ready; its last line: {last}"),
+            (None, Some(0)) if !self.is_ready => {
+                format!("the guest has ended before it was ready; its last line: {last}")
+            }
             (None, Some(0)) if self.machine.ready.is_some() => return Ok(Outcome::Exited { code: 0, left: None }),
             (None, Some(0)) => "the guest has ended, without a word about its program".to_owned(),
             (None, Some(_)) => format!("the virtual machine has failed: {last}"),

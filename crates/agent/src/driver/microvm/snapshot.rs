@@ -30,7 +30,8 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
         let folder = draft.parent().unwrap_or(draft);
         let identity = IdentityDisk::blank()?;
         let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &[])?;
-        let mut qemu = command.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let mut qemu =
+            command.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let saved = await_init(&mut qemu, limit).and_then(|()| save(draft, limit));
         let _ = qemu.kill();
         qemu.wait()?;
@@ -47,7 +48,9 @@ fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
         let lines = BufReader::new(console.take(16 << 20)).split(b'\n').map_while(Result::ok);
         lines.filter(|line| line.starts_with(waiting.as_bytes())).try_for_each(|_| sender.send(()))
     });
-    receiver.recv_timeout(limit).map_err(|_| io::Error::other("the guest does not boot; without snapshot, its log says why"))
+    receiver
+        .recv_timeout(limit)
+        .map_err(|_| io::Error::other("the guest does not boot; without snapshot, its log says why"))
 }
 
 fn save(draft: &Path, limit: Duration) -> io::Result<()> {

@@ -120,7 +120,8 @@ impl<W: Write> Console<W> {
             }
         } else if !self.line.trim_ascii().is_empty() {
             if self.is_serial
-                && let Some((_, reason)) = String::from_utf8_lossy(&self.line).split_once("Kernel panic - not syncing: ")
+                && let Some((_, reason)) =
+                    String::from_utf8_lossy(&self.line).split_once("Kernel panic - not syncing: ")
             {
                 self.panic.get_or_insert_with(|| reason.trim().to_owned());
             }
@@ -136,7 +137,8 @@ mod tests {
 
     use super::*;
 
-    const SERIAL: &[u8] = b"ice\r\n\r\nicefield-guest: one\r\n[ 1.0] Kernel panic - not syncing: no init\r\nhost login:";
+    const SERIAL: &[u8] =
+        b"ice\r\n\r\nicefield-guest: one\r\n[ 1.0] Kernel panic - not syncing: no init\r\nhost login:";
 
     proptest! {
         #[test]

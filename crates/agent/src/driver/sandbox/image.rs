@@ -118,9 +118,7 @@ impl NodeImage {
     fn write_layout(&self, folder: &Path) -> io::Result<()> {
         let blobs = folder.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
-        let describe = |kind: &str, hash: Hash, size: u64| {
-            json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{}", hash.hex()), "size": size})
-        };
+        let describe = |kind: &str, hash: Hash, size: u64| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{}", hash.hex()), "size": size});
         let write = |kind: &str, value: &Value| {
             let text = value.to_string();
             let hash = Hash::of(text.as_bytes());
@@ -186,7 +184,8 @@ impl ImageSettings {
     pub(crate) fn stop_signal(&self) -> StopSignal {
         let wanted = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
         let is_wanted = |word: &str, signal: StopSignal| {
-            wanted.trim_start_matches("SIG") == word || wanted == crate::shim::signal_number(signal).as_raw().to_string()
+            wanted.trim_start_matches("SIG") == word
+                || wanted == crate::shim::signal_number(signal).as_raw().to_string()
         };
         let found = StopSignal::ALL.into_iter().find(|(word, signal)| is_wanted(word, *signal));
         found.map(|(_, signal)| signal).unwrap_or_default()

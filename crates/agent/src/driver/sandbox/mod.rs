@@ -30,8 +30,8 @@ pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;
 pub(crate) use self::progress::Progress;
 pub(super) use self::tool::{delete, run_tool, run_tool_on};
-pub(crate) use self::user_network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER};
 pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
+pub(crate) use self::user_network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER};
 use super::{DriverHost, DriverOrder, Launch, NotStarted};
 use crate::shim::{ProgramOrder, RunOrder};
 

@@ -123,9 +123,9 @@ impl Monitor {
     pub(crate) async fn next(&mut self, deadline: Option<Instant>) -> io::Result<MonitorEvent> {
         let reloads = &mut self.reloads;
         let reload = std::future::poll_fn(|context| {
-            let mut received = reloads.iter_mut().filter_map(|(signal, stream)| {
-                stream.poll_recv(context).is_ready().then_some(*signal)
-            });
+            let mut received = reloads
+                .iter_mut()
+                .filter_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
             received.next().map_or(std::task::Poll::Pending, std::task::Poll::Ready)
         });
         tokio::select! {

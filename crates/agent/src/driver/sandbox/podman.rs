@@ -62,7 +62,8 @@ impl Podman {
             Some(known) => Self { program, path, home, runtime, ..known },
             None => {
                 let memory = memory_folder(&host.home)?;
-                let podman = Self { program, folder: host.home.containers(), memory, boot: boot_id()?, path, home, runtime };
+                let podman =
+                    Self { program, folder: host.home.containers(), memory, boot: boot_id()?, path, home, runtime };
                 podman.set_up(host.separates_users).inspect_err(|_| podman.remove_memory())?;
                 podman
             }
@@ -183,8 +184,12 @@ fn memory_folder(home: &Home) -> io::Result<PathBuf> {
     }
     let name = format!("icefield-{}", random_text::<6>()?);
     let folders = IN_MEMORY.iter().map(Path::new).filter(|folder| is_in_memory(folder));
-    let made = folders.map(|folder| folder.join(&name)).find(|folder| DirBuilder::new().mode(0o700).create(folder).is_ok());
+    let made =
+        folders.map(|folder| folder.join(&name)).find(|folder| DirBuilder::new().mode(0o700).create(folder).is_ok());
     made.ok_or_else(|| {
-        io::Error::other(format!("neither {} is a file system in memory that this agent may write to", IN_MEMORY.join(" nor ")))
+        io::Error::other(format!(
+            "neither {} is a file system in memory that this agent may write to",
+            IN_MEMORY.join(" nor ")
+        ))
     })
 }

@@ -32,8 +32,11 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Returns the settings for a replica; `None` if the agent answers no DNS.
+    /// Returns the settings for a replica; `None` if the agent answers no DNS, or the replica needs port 53 itself.
     pub(crate) fn of(host: &DriverHost, launch: &Launch<'_>) -> Option<Self> {
+        if super::inner_ports(launch.unit, &launch.incarnation.ports).values().any(|port| *port == 53) {
+            return None;
+        }
         let cluster = format!("{}.{DOMAIN}", launch.cluster);
         let namespace = launch.id.service.namespace().map(|namespace| format!("{namespace}.{cluster}"));
         Some(Self { upstream: host.dns?, search: namespace.into_iter().chain([cluster]).collect() })
@@ -61,7 +64,8 @@ impl Resolver {
 
 async fn relay_datagrams(socket: Arc<UdpSocket>, upstream: SocketAddr) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
-    let own: SocketAddr = if upstream.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
+    let own: SocketAddr =
+        if upstream.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
     loop {
         let mut message = vec![0; LARGEST];
         let Ok((length, client)) = socket.recv_from(&mut message).await else { continue };

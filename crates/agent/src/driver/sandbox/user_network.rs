@@ -55,7 +55,9 @@ impl Forward {
     pub(crate) fn ipv4(&self) -> io::Result<Ipv4Addr> {
         match self.from.ip() {
             IpAddr::V4(address) => Ok(address),
-            IpAddr::V6(address) => Err(io::Error::other(format!("ports of {address} cannot be forwarded to it: that needs IPv4"))),
+            IpAddr::V6(address) => {
+                Err(io::Error::other(format!("ports of {address} cannot be forwarded to it: that needs IPv4")))
+            }
         }
     }
 }

@@ -1,0 +1,34 @@
+//! The figures of containers and microVMs. Most times come from the records in the replicas' folders, so they contain
+//! no delay of the control plane.
+
+mod adopt;
+mod container;
+mod microvm;
+mod node;
+mod podman;
+
+use clap::Subcommand;
+
+use crate::{Common, Failure, print};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DriverFigure {
+    /// Starts and ends of containers: goals a median at most 20 ms above `podman run -d`, each exit among 200 known
+    /// within 300 ms, and a closure started in 0.5 s without an image. Needs `podman`, `nix` and a static BusyBox
+    ContainerStart(container::ContainerArguments),
+    /// Starts of microVMs: goals a median of 20 ms from the agent's decision to QEMU's start, and 50 at once on one
+    /// node. Needs QEMU, `apt-get` and a static BusyBox
+    MicrovmStart(microvm::MicrovmArguments),
+    /// An agent that restarts over 200 replicas, 50 of them containers and 10 microVMs: goal all taken over in 1 s, and
+    /// none restarted. Needs `podman`, QEMU, `apt-get` and a static BusyBox
+    Adopt(adopt::AdoptArguments),
+}
+
+/// Measures a figure and prints it.
+pub(crate) fn run(common: &Common, figure: &DriverFigure) -> Result<(), Failure> {
+    match figure {
+        DriverFigure::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),
+        DriverFigure::MicrovmStart(arguments) => print(common, &microvm::measure(common, arguments)?),
+        DriverFigure::Adopt(arguments) => print(common, &adopt::measure(common, arguments)?),
+    }
+}

@@ -1,0 +1,6 @@
+{
+  services.nginx = {
+    enable = true;
+    virtualHosts.default.locations."/".return = "200 'Hello from NixOS'";
+  };
+}

@@ -1,0 +1,27 @@
+# One small web server of each kind. `icefield dev examples/mixed` runs those that this machine can, and says what the others need.
+# docs/drivers.md says when to choose which.
+
+cluster("mixed")
+node("laptop", cpu = 4, memory = "4GiB")
+
+BUSYBOX = "docker.io/library/busybox:1.37"
+HTTPD = ["httpd", "-f", "-p", "80", "-h", "/site"]
+
+def web(name, run, memory):
+    service(name, run = run, memory = memory, ports = {"http": dynamic()}, health = http("/", port = "http"), stop_grace = "2s")
+
+# A program of the machine, with files of its own.
+web("package", exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"], package = folder("site")), "64MiB")
+
+# A program that Nix builds.
+web("closure", nix(nix_file("web.nix"), ["web"]), "64MiB")
+
+# An image, with Podman.
+web("container", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": folder("site")}, init = True), "32MiB")
+
+# The same image in a virtual machine of its own, with QEMU.
+web("machine", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": folder("site")}, isolation = "vm"), "256MiB")
+
+# A whole NixOS in a virtual machine. Nix downloads several hundred megabytes for it, so it must be asked for: -D nixos=yes
+if var("nixos", default = "no") == "yes":
+    web("nixos", microvm([nix_file("guest.nix")], publish = {"http": 80}), "512MiB")

@@ -1,0 +1,1 @@
+datasources: [{name: metrics, type: prometheus, url: "http://prometheus:9090"}]
