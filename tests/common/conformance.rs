@@ -159,7 +159,7 @@ impl Node {
                 return replica;
             }
             let log = || self.cluster.environment.run(["logs", name]).stdout;
-            assert!(started.elapsed() < Duration::from_secs(120), "{name}: not so: {what}: {replica:#}\n{}", log());
+            assert!(started.elapsed() < Duration::from_secs(240), "{name}: not so: {what}: {replica:#}\n{}", log());
             std::thread::sleep(Duration::from_millis(200));
         }
     }

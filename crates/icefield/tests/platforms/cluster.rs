@@ -42,13 +42,20 @@ impl Cluster {
 
     /// Makes a guest a node as `docs/machines.md` says: the agent joins by hand, and then systemd runs it.
     pub(crate) fn join(&self, guest: &Guest, node: &str) {
+        self.join_as(guest, node, "root");
+    }
+
+    /// Like [`join`](Self::join), with an agent that runs as this user of the guest.
+    pub(crate) fn join_as(&self, guest: &Guest, node: &str, user: &str) {
         let token = self.environment.ok(["join-token", "create", "--node", node]);
         let (address, url, unit) = (guest.address(), &self.url, documented_unit("icefield-agent"));
-        let unit = unit.replace("https://10.0.0.1:7700", url);
+        let unit = unit.replace("https://10.0.0.1:7700", url).replace("[Service]", &format!("[Service]\nUser={user}"));
         guest.shell(&format!(
             "printf 'NAME={node}\\nADDRESS={address}\\n' > /etc/icefield.env
              cat > /etc/systemd/system/icefield-agent.service <<'END'\n{unit}\nEND
-             icefield agent --node {node} --address {address} --data /var/lib/icefield/agent --server {url} \\
+             install -d -o {user} -m 711 /var/lib/icefield
+             HOME=~{user} setpriv --reuid={user} --regid={user} --clear-groups \\
+               icefield agent --node {node} --address {address} --data /var/lib/icefield/agent --server {url} \\
                --join {} 2> /root/log &
              until grep 'has joined the cluster' /root/log; do kill -0 $! || cat /root/log; sleep 0.2; done
              kill $!

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use crate::run;
 
@@ -18,6 +19,8 @@ pub(crate) fn extracted(packages: &str) -> PathBuf {
 
 /// Keeps each folder in the target folder, because a download takes a minute.
 fn unpack(variant: &str, packages: &str) -> PathBuf {
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let release = fs::read_to_string("/etc/os-release").unwrap();
     let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME=")).unwrap();
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{suite}-{variant}-{packages}"));

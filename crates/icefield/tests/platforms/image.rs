@@ -51,11 +51,11 @@ rm -r root
 "#;
 
 impl Image {
-    /// Creates the image in an empty folder.
-    pub(crate) fn create(folder: &Path) -> Self {
+    /// Creates the image in an empty folder, with these packages of Debian on top.
+    pub(crate) fn create(folder: &Path, packages: &[&str]) -> Self {
         let mut make = Command::new("sh");
         make.args(["-ec", MAKE]).current_dir(folder).env("ICEFIELD", env!("CARGO_BIN_EXE_icefield"));
-        make.env("DEBIAN", debian::installed("kmod,systemd-sysv,udev"));
+        make.env("DEBIAN", debian::installed(&[&["kmod,systemd-sysv,udev"], packages].concat().join(",")));
         run(make.env("KERNEL", debian::extracted("linux-image-cloud-amd64")));
         Self { kernel: folder.join("kernel"), disk: folder.join("disk") }
     }

@@ -15,6 +15,7 @@
 mod common;
 
 mod cluster;
+mod containers;
 mod debian;
 mod guest;
 mod image;

@@ -89,8 +89,14 @@ impl Driver for ContainerDriver {
         let remove = |record: &str, words: &[&str]| {
             let record = home.root().join(record);
             let Ok(names) = fs::read_to_string(&record) else { return };
+            let run = || run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT);
+            // Podman fails if a container ends while it is being removed, and finds it ended the next time.
+            let again = |_| {
+                std::thread::sleep(std::time::Duration::from_millis(500));
+                run()
+            };
             if podman.is_set_up()
-                && let Err(error) = run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT)
+                && let Err(error) = run().or_else(again).or_else(again)
             {
                 tracing::warn!(replica = %order.replica, %error, "Podman may keep a part of its container");
             }
