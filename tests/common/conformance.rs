@@ -28,7 +28,7 @@ if var("run", default = "yes") == "yes":
             cat $NOTE > $VOLUME_DATA/index.html
             echo to output; echo to errors >&2
             busybox httpd -f -p $ICEFIELD_ADDRESS:$PORT_HTTP -h $VOLUME_DATA &
-            wait""",
+            while :; do sleep 1000 & wait $!; done""",
         env = {"KEY": secret("key"), "NOTE": "$FILE_NOTE"},
         files = [file(FILES + "note", content = template("replica {{ index }}"))],
         ports = {"http": dynamic()}, volumes = {"data": volume(size = "64MiB")}, drain = "0s",

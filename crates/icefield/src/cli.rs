@@ -168,8 +168,7 @@ mod tests {
         let program = Cli::command();
         for name in ["dev", "plan", "apply", "build"] {
             let command = program.find_subcommand(name).unwrap();
-            let builds =
-                command.get_arguments().filter(|option| option.get_help_heading() == Some("Building with Nix"));
+            let builds = command.get_arguments().filter(|option| option.get_help_heading() == Some("Building"));
             let builds: Vec<&str> = builds.map(|option| option.get_id().as_str()).collect();
             assert!(builds.contains(&"nixpkgs"), "{name}: {builds:?}");
             assert!(!builds.iter().any(|option| OTHERS.contains(option)), "{name}: {builds:?}");

@@ -118,7 +118,7 @@ impl Shared {
 }
 
 /// The ends of a child's streams that this process has.
-struct Streams {
+struct CommandStreams {
     input: File,
     outputs: Vec<(File, fn(Vec<u8>) -> Frame)>,
 }
@@ -190,7 +190,7 @@ fn receive(mut stream: TcpStream, input: File) {
     }
 }
 
-fn start_with_pipes(task: &GuestTask) -> io::Result<(Child, Streams)> {
+fn start_with_pipes(task: &GuestTask) -> io::Result<(Child, CommandStreams)> {
     let pipe = || {
         let (reader, writer) = io::pipe()?;
         // Programs may open /dev/stderr again after they have changed their user.
@@ -199,10 +199,10 @@ fn start_with_pipes(task: &GuestTask) -> io::Result<(Child, Streams)> {
     };
     let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
     let child = enter_command(task)?.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
-    Ok((child, Streams { input, outputs: vec![(output, Frame::Output), (errors, Frame::Errors)] }))
+    Ok((child, CommandStreams { input, outputs: vec![(output, Frame::Output), (errors, Frame::Errors)] }))
 }
 
-fn start_in_terminal(task: &GuestTask, size: [u16; 2], term: Option<String>) -> io::Result<(Child, Streams)> {
+fn start_in_terminal(task: &GuestTask, size: [u16; 2], term: Option<String>) -> io::Result<(Child, CommandStreams)> {
     let own = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?);
     unlockpt(&own)?;
     resize(&own, size)?;
@@ -211,7 +211,7 @@ fn start_in_terminal(task: &GuestTask, size: [u16; 2], term: Option<String>) -> 
     let mut command = enter_command(task)?;
     command.envs(term.map(|term| ("TERM", term)));
     let child = command.stdin(end.try_clone()?).stdout(end.try_clone()?).stderr(Stdio::from(end)).spawn()?;
-    Ok((child, Streams { input: own.try_clone()?, outputs: vec![(own, Frame::Output)] }))
+    Ok((child, CommandStreams { input: own.try_clone()?, outputs: vec![(own, Frame::Output)] }))
 }
 
 fn resize(terminal: &File, [rows, columns]: [u16; 2]) -> io::Result<()> {

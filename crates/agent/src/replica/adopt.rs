@@ -10,7 +10,7 @@ use super::watch::RunWatch;
 use crate::cgroup::Leftovers;
 use crate::core::InitialState;
 use crate::data::{ReplicaHome, record};
-use crate::driver::sandbox::Progress;
+use crate::driver::sandbox::RunProgress;
 use crate::process::{Process, lock_holder};
 use crate::shim::{ProcessRecord, RunOrder};
 use crate::systemd;
@@ -77,7 +77,7 @@ fn running(id: &ReplicaId, home: &ReplicaHome, order: &RunOrder, record: Process
         return None;
     }
     // A job counts as begun from the start of its supervisor.
-    if order.sandbox.is_some() && !order.once && !Progress::is_ready(home) {
+    if order.sandbox.is_some() && !order.once && !RunProgress::is_ready(home) {
         let RunOrder { incarnation, stop_grace: grace, drain, restarts, failures, .. } = order.clone();
         let found = InitialState::Starting { incarnation, grace, drain, restarts, failures };
         return Some(Adopted { found, order: Some(order.clone()), running: Some((record.process, watch)) });

@@ -11,7 +11,7 @@ use super::watch::RunWatch;
 use crate::cgroup::Leftovers;
 use crate::data::{ReplicaHome, record};
 use crate::driver::NotStarted;
-use crate::driver::sandbox::Progress;
+use crate::driver::sandbox::RunProgress;
 use crate::process::{Process, kill_session};
 use crate::shim::{ExitRecord, Outcome, ProcessRecord, RunOrder, STARTED};
 use crate::systemd::{self, UnitOrder};
@@ -46,7 +46,7 @@ pub(crate) async fn await_ready(
     mut watch: RunWatch,
 ) -> Result<(Process, RunWatch), NotStarted> {
     let started = tokio::time::Instant::now();
-    let is_waiting = || order.sandbox.is_some() && !Progress::is_ready(home);
+    let is_waiting = || order.sandbox.is_some() && !RunProgress::is_ready(home);
     while is_waiting() {
         // A slow start costs few looks, and a fast one is noticed quickly.
         let pause = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));

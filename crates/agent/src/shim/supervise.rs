@@ -15,7 +15,7 @@ use super::{ExitRecord, FAILED, Outcome, ProcessRecord, RunOrder};
 use crate::cgroup::Leftovers;
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
-use crate::driver::sandbox::Progress;
+use crate::driver::sandbox::RunProgress;
 use crate::process::{Process, RunLock, kill_descendants};
 use crate::time::since_1970;
 
@@ -78,7 +78,7 @@ async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
     let outcome = match std::fs::read_to_string(home.start_error()) {
         Ok(message) if !message.is_empty() => Outcome::NotStarted { message },
         _ if end.fenced => Outcome::Fenced,
-        _ if let Some(outcome) = order.sandbox.as_ref().and_then(|_| Progress::outcome(home)) => outcome,
+        _ if let Some(outcome) = order.sandbox.as_ref().and_then(|_| RunProgress::outcome(home)) => outcome,
         _ if end.out_of_memory && was_killed(end.status) => Outcome::OutOfMemory { limit: order.memory },
         _ => outcome(end),
     };

@@ -183,8 +183,8 @@ mod tests {
     #[test]
     fn no_limit_exceeds_that_of_the_agent() {
         let highest = getrlimit(Resource::Nofile).maximum.unwrap();
-        let refused = apply_limit(LimitedResource::Nofile, Limit::AtMost(highest + 1)).unwrap_err().to_string();
+        let refused = check_limit(LimitedResource::Nofile, Limit::AtMost(highest + 1)).unwrap_err().to_string();
         assert!(refused.contains(&format!("nofile = {}", highest + 1)) && refused.contains("LimitNOFILE"), "{refused}");
-        assert!(apply_limit(LimitedResource::Nofile, Limit::Unlimited).is_err());
+        assert!(check_limit(LimitedResource::Nofile, Limit::Unlimited).is_err());
     }
 }

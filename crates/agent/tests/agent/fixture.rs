@@ -275,3 +275,9 @@ pub(crate) async fn number_in(file: &Path) -> u32 {
     until(&format!("a number in {}", file.display()), || read().is_some()).await;
     read().unwrap()
 }
+
+/// Returns the drivers in a heartbeat, without those that depend on Podman or a hypervisor being installed.
+pub(crate) fn plain_drivers(beat: &Heartbeat) -> Vec<&str> {
+    let names = beat.drivers.iter().map(|driver| driver.as_str());
+    names.filter(|name| !name.starts_with("container") && !name.starts_with("microvm")).collect()
+}

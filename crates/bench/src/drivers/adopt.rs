@@ -8,7 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::microvm::{Guests, sleeping_guest};
-use super::node::{CONTAINER, Node, Service, wait_for, workspace};
+use super::node::{CONTAINER, Node, Workload, wait_for, workspace};
 use crate::dev_cluster::kill;
 use crate::figure::TimeStatistics;
 use crate::machine::Machine;
@@ -68,9 +68,9 @@ pub(crate) fn measure(common: &Common, arguments: &AdoptArguments) -> Result<Ado
     let guest = sleeping_guest(false);
     let mut all = Vec::new();
     for (service, count, batch) in [
-        (Service { name: "guest", run: &guest, memory_mib: guests.guest_mib }, microvms, guests.batch),
-        (Service { name: "box", run: CONTAINER, memory_mib: 32 }, containers, 20),
-        (Service { name: "program", run: r#"exec(["sleep", "100000"])"#, memory_mib: 16 }, programs, programs),
+        (Workload { name: "guest", run: &guest, memory_mib: guests.guest_mib }, microvms, guests.batch),
+        (Workload { name: "box", run: CONTAINER, memory_mib: 32 }, containers, 20),
+        (Workload { name: "program", run: r#"exec(["sleep", "100000"])"#, memory_mib: 16 }, programs, programs),
     ] {
         node.grow(&service, count, batch)?;
         all.extend((0..count).map(|index| node.replica(service.name, index)));

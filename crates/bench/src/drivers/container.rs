@@ -4,7 +4,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
-use super::node::{CONTAINER, Node, Replica, Service, median_ms, now, wait_for, workspace};
+use super::node::{CONTAINER, Node, ReplicaFiles, Workload, median_ms, now, wait_for, workspace};
 use super::podman::Podman;
 use crate::dev_cluster::kill;
 use crate::figure::TimeStatistics;
@@ -73,7 +73,7 @@ pub(crate) fn measure(common: &Common, arguments: ContainerArguments) -> Result<
     let (closure_start, closure_images) = measure_closure(common, runs)?;
 
     let mut node = Node::start(common, workspace()?, Vec::new())?;
-    let service = Service { name: "box", run: CONTAINER, memory_mib: 32 };
+    let service = Workload { name: "box", run: CONTAINER, memory_mib: 32 };
     node.grow(&service, 1, 1)?;
     let podman = Podman::of(&node)?;
     let image = podman.images()?.pop().ok_or("the agent has stored no image")?;
@@ -122,19 +122,19 @@ fn measure_closure(common: &Common, runs: u32) -> Result<(TimeStatistics, usize)
     ];
     let mut node = Node::start(common, folder, variables)?;
     let run = r#"container(nix(nix_file("busybox.nix"), ["sleep", "100000"]), network = "host")"#;
-    node.grow(&Service { name: "closure", run, memory_mib: 32 }, 1, 1)?;
+    node.grow(&Workload { name: "closure", run, memory_mib: 32 }, 1, 1)?;
     let times = (0..runs).map(|_| time_start(&node.replica("closure", 0))).collect::<Result<_, _>>()?;
     Ok((TimeStatistics::new(GOAL_CLOSURE, times), Podman::of(&node)?.images()?.len()))
 }
 
 /// Kills a container, and returns the time from the agent's decision until the next one runs.
-fn time_start(replica: &Replica) -> Result<Duration, Failure> {
+fn time_start(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     let (decided, ready) = replica.restart(replica.container()?)?;
     Ok(ready - decided)
 }
 
 /// Kills a container, waits until it runs again, and returns the time until its end was known.
-fn time_exit(replica: &Replica) -> Result<Duration, Failure> {
+fn time_exit(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     let (before, pid) = (replica.decided(), replica.container()?);
     let next_run = || replica.decided().filter(|decided| Some(*decided) != before);
     let killed = now();

@@ -7,7 +7,7 @@ use clap::Args;
 use icefield_lab::{TestKernel, write_script};
 use serde::Serialize;
 
-use super::node::{Node, Replica, Service, median_ms, workspace};
+use super::node::{Node, ReplicaFiles, Workload, median_ms, workspace};
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
@@ -94,7 +94,7 @@ pub(crate) fn measure(common: &Common, arguments: &MicrovmArguments) -> Result<M
         let mut variables = guests.variables(folder.path())?;
         variables.push(("PATH".into(), path));
         let mut node = Node::start(common, folder, variables)?;
-        let service = Service { name: "guest", run: &sleeping_guest(from_snapshot), memory_mib: guests.guest_mib };
+        let service = Workload { name: "guest", run: &sleeping_guest(from_snapshot), memory_mib: guests.guest_mib };
         node.grow(&service, 1, 1)?;
         let (executed, ready) = wrapper.time_starts(&node.replica(service.name, 0), *runs)?;
         node.grow(&service, replicas, guests.batch)?;
@@ -145,7 +145,7 @@ impl Wrapper {
     }
 
     /// Restarts the node's only microVM. Returns the median milliseconds until QEMU starts and until the guest is ready.
-    fn time_starts(&self, replica: &Replica, runs: u32) -> Result<(f64, f64), Failure> {
+    fn time_starts(&self, replica: &ReplicaFiles, runs: u32) -> Result<(f64, f64), Failure> {
         let (mut until_executed, mut until_ready) = (Vec::new(), Vec::new());
         for _ in 0..runs {
             let (decided, ready) = replica.restart(self.latest()?.0)?;

@@ -38,7 +38,7 @@ pub(super) struct Node {
 }
 
 /// A service without its number of replicas.
-pub(super) struct Service<'a> {
+pub(super) struct Workload<'a> {
     pub(super) name: &'static str,
     /// The expression for its `run`.
     pub(super) run: &'a str,
@@ -62,8 +62,8 @@ impl Node {
     }
 
     /// Grows a service to `replicas`, by `batch` at a time, and waits until all are healthy.
-    pub(super) fn grow(&mut self, service: &Service<'_>, replicas: u32, batch: u32) -> Result<(), Failure> {
-        let Service { name, run, memory_mib } = service;
+    pub(super) fn grow(&mut self, service: &Workload<'_>, replicas: u32, batch: u32) -> Result<(), Failure> {
+        let Workload { name, run, memory_mib } = service;
         let mut count = (0..replicas).take_while(|index| self.replica(name, *index).folder.exists()).count() as u32;
         while count < replicas {
             count = replicas.min(count + batch.max(1));
@@ -79,17 +79,17 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn replica(&self, service: &str, index: u32) -> Replica {
-        Replica { folder: self.data.join(format!("replicas/{service}-{index}")) }
+    pub(super) fn replica(&self, service: &str, index: u32) -> ReplicaFiles {
+        ReplicaFiles { folder: self.data.join(format!("replicas/{service}-{index}")) }
     }
 }
 
 /// The records that the agent keeps of a replica. All times count from 1970.
-pub(super) struct Replica {
+pub(super) struct ReplicaFiles {
     folder: PathBuf,
 }
 
-impl Replica {
+impl ReplicaFiles {
     /// Returns the time at which the agent decided on the current run. It also identifies the run.
     pub(super) fn decided(&self) -> Option<Duration> {
         self.number("run.json", "run").map(Duration::from_millis)

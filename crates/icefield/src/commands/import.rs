@@ -14,7 +14,7 @@ use crate::command_error::CommandError;
 use crate::imported::{Imported, name_of};
 use crate::output;
 
-/// Writes a file for a Compose project, or for the machines of a Nix flake
+/// Writes a file for a Compose project or a flake's machines
 ///
 /// The services of a Compose file become services and jobs, with a note on everything that is left out. Each of a flake's
 /// `nixosConfigurations` becomes a node with a base of its own, which is that configuration: `icefield build` and

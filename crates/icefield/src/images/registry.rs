@@ -48,7 +48,7 @@ pub(super) fn pull(
     let host = if mirror.is_some() { base.authority() } else { &reference.registry };
     let login = login::find(host, secret, sources.cluster)?;
     let options = HttpOptions { redirects: true, connect: PAUSE, separate_connections: true, ..HttpOptions::default() };
-    let mut registry = Registry {
+    let mut registry = RegistryClient {
         runtime: connect::runtime()?,
         plain: icefield_client::Http::new(options, None).client(),
         // A machine without authorities can still use a registry of its own.
@@ -92,7 +92,7 @@ enum Authorization {
     Token(String),
 }
 
-struct Registry {
+struct RegistryClient {
     runtime: Runtime,
     plain: reqwest::Client,
     tls: Result<reqwest::Client, String>,
@@ -103,7 +103,7 @@ struct Registry {
     authorization: Authorization,
 }
 
-impl Registry {
+impl RegistryClient {
     /// Returns the digest that a name stands for, and the manifest if that had to be read for it.
     fn resolve(&mut self, reference: &ImageReference) -> io::Result<(String, Option<Vec<u8>>)> {
         if let Some(digest) = &reference.digest {
@@ -206,7 +206,7 @@ impl Registry {
     }
 }
 
-impl Blobs for Registry {
+impl Blobs for RegistryClient {
     fn manifest(&mut self, name: &str) -> io::Result<Vec<u8>> {
         let answer = self.ask(Method::GET, &format!("manifests/{name}"))?;
         let mut text = Vec::new();

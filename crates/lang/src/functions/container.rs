@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Container, ContainerMount, Dockerfile, Image, Name, Run};
+use icefield_spec::{Container, ContainerMount, Dockerfile, Image, Name, Run, VmSettings};
 
 use super::microvm::{VM_PARAMETERS, vm_settings};
 use super::run::command;
@@ -150,7 +150,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     let is_vm = call.field_or("isolation", false, |arg| arg.choice(&[("namespaces", false), ("vm", true)]));
     let mut vm = vm_settings(call);
     vm.snapshot = call.field_or("snapshot", false, |arg| arg.flag());
-    if !is_vm && call.broken.is_empty() {
+    if !is_vm && vm != VmSettings::default() && call.broken.is_empty() {
         for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
             let help = "add isolation = \"vm\", or leave it out";
             call.field(name, |arg| arg.refuse::<()>(format!("{name} is for a virtual machine"), help.to_owned()));

@@ -80,7 +80,7 @@ pub(super) fn vm_settings(call: &mut Call<'_, '_>) -> VmSettings {
     VmSettings {
         vmm: call.field_or("vmm", Vmm::default(), |arg| arg.choice(&Vmm::ALL)),
         vcpus: call.field("vcpus", |arg| arg.whole(1, VmSettings::MOST_VCPUS.into())),
-        boot_timeout: call.field("boot_timeout", |arg| arg.millis()),
+        boot_timeout: call.field("boot_timeout", |arg| arg.millis()).filter(|time| *time != VmSettings::BOOT_TIMEOUT),
         snapshot: false,
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::termios::{OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 
-use super::order::Channel;
+use super::order::GuestChannel;
 use crate::driver::Task;
 use crate::driver::sandbox::text;
 use crate::guest::{Frame, GuestAction, GuestRequest, GuestTask, PIECE};
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const RESIZE: Duration = Duration::from_millis(200);
 
 /// Has the guest do a task with the streams of this process, and returns the exit status.
-pub(super) fn do_task(channel: &Channel, task: &Task) -> io::Result<i32> {
+pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
     let task = match task {
         Task::Command(program, arguments) => {
             let arguments = arguments.iter().map(|word| word.to_string_lossy().into_owned());
@@ -59,7 +59,7 @@ pub(super) fn do_task(channel: &Channel, task: &Task) -> io::Result<i32> {
 }
 
 /// Sends the guest a request with its input, and waits until that is done.
-pub(super) fn send(channel: &Channel, action: GuestAction, input: &[u8]) -> io::Result<()> {
+pub(super) fn send(channel: &GuestChannel, action: GuestAction, input: &[u8]) -> io::Result<()> {
     let mut stream = open(channel, action)?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     input.chunks(PIECE).try_for_each(|piece| Frame::Input(piece.to_vec()).write(&mut stream))?;
@@ -67,7 +67,7 @@ pub(super) fn send(channel: &Channel, action: GuestAction, input: &[u8]) -> io::
     Frame::read(&mut stream).map(drop)
 }
 
-fn open(channel: &Channel, action: GuestAction) -> io::Result<TcpStream> {
+fn open(channel: &GuestChannel, action: GuestAction) -> io::Result<TcpStream> {
     let request = serde_json::to_vec(&GuestRequest { token: channel.token.clone(), action })?;
     let opened = TcpStream::connect_timeout(&channel.address, TIMEOUT).and_then(|mut stream| {
         stream.set_nodelay(true)?;

@@ -26,7 +26,7 @@ const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
 pub(super) struct MachineOrder {
     pub(super) hardware: Hardware,
     pub(super) forwards: Vec<Forward>,
-    pub(super) channel: Channel,
+    pub(super) channel: GuestChannel,
     /// The text on the console that shows that the guest is ready; `None` if Icefield's program says it.
     pub(super) ready: Option<String>,
     pub(super) boot_timeout: Millis,
@@ -71,7 +71,7 @@ pub(super) enum Disk {
 
 /// The way to Icefield's program in the guest.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Channel {
+pub(super) struct GuestChannel {
     pub(super) address: SocketAddr,
     /// The secret without which the guest does not answer. Every program of the node can reach the address.
     pub(super) token: String,
@@ -171,17 +171,17 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
     sandbox::order(launch, files.closure, OVERHEAD, &settings)
 }
 
-impl Channel {
+impl GuestChannel {
     pub(super) const fn forward(&self) -> Forward {
         Forward::tcp(self.address, CHANNEL_PORT)
     }
 }
 
 /// Picks a free port at a random loopback address, where no other program is going to take it.
-fn channel() -> io::Result<Channel> {
+fn channel() -> io::Result<GuestChannel> {
     let [b, c, d] = random()?;
     let address = TcpListener::bind((Ipv4Addr::new(127, b.clamp(1, 254), c, d), 0))?.local_addr()?;
-    Ok(Channel { address, token: random_text::<32>()? })
+    Ok(GuestChannel { address, token: random_text::<32>()? })
 }
 
 fn guest_files(launch: &Launch<'_>) -> BTreeMap<String, PathBuf> {

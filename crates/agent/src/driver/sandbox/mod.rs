@@ -2,7 +2,7 @@
 //!
 //! The supervisor of such a replica does not start the program itself, but a [`Monitor`]. That process starts Podman or the
 //! virtual machine, passes output and signals on, and writes to the replica's folder when the program is ready and how it has
-//! ended ([`Progress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
+//! ended ([`RunProgress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
 
 mod console;
 mod image;
@@ -28,7 +28,7 @@ pub(crate) use self::console::Console;
 pub(super) use self::image::{ImageSettings, NodeImage, is_of_missing_package};
 pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;
-pub(crate) use self::progress::Progress;
+pub(crate) use self::progress::RunProgress;
 pub(super) use self::tool::{delete, run_tool, run_tool_on};
 pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
 pub(crate) use self::user_network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER};

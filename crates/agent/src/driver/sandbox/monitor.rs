@@ -10,7 +10,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Console, Doing as _, Progress};
+use super::{Console, Doing as _, RunProgress};
 use crate::data::ReplicaHome;
 use crate::process::signal_descendants;
 use crate::shim::{ExecError, Outcome};
@@ -21,7 +21,7 @@ const RELOADS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::W
 /// The process that stands for a container or a virtual machine: the parent of everything that belongs to it.
 pub(crate) struct Monitor {
     pub(crate) console: Console,
-    progress: Progress,
+    progress: RunProgress,
     /// The ends of the pipe that all children write to.
     output: Receiver,
     input: PipeWriter,
@@ -56,7 +56,7 @@ pub(crate) fn monitor_main(
     change_user: impl FnOnce() -> Result<(), ExecError>,
     run: impl AsyncFnOnce(&mut Monitor) -> io::Result<Outcome>,
 ) -> Result<(), ExecError> {
-    let progress = Progress::open(home).map_err(ExecError::Sandbox)?;
+    let progress = RunProgress::open(home).map_err(ExecError::Sandbox)?;
     change_user()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ExecError::Sandbox)?;
     let watched = runtime.block_on(async {
@@ -74,7 +74,7 @@ pub(crate) fn monitor_main(
 }
 
 impl Monitor {
-    fn new(progress: Progress, supervisor: &str) -> io::Result<Self> {
+    fn new(progress: RunProgress, supervisor: &str) -> io::Result<Self> {
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
         let reloads = RELOADS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
         let abandoned = listen(Signal::QUIT)?;

@@ -9,12 +9,12 @@ use crate::shim::Outcome;
 
 /// The files in which a monitor says that its program is ready, and how it has ended. They are opened in advance, because the
 /// monitor may give up the right to do so.
-pub(crate) struct Progress {
+pub(crate) struct RunProgress {
     ready: File,
     outcome: File,
 }
 
-impl Progress {
+impl RunProgress {
     pub(super) fn open(home: &ReplicaHome) -> io::Result<Self> {
         let open = |path: PathBuf| File::options().create(true).truncate(true).write(true).mode(0o600).open(path);
         Ok(Self { ready: open(home.ready())?, outcome: open(home.outcome())? })

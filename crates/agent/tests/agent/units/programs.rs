@@ -27,7 +27,10 @@ async fn a_program_is_the_unit_of_its_closure_with_systemd() {
     fixture.want_with_ports(1, &[("web/3", &old, &[("http", port)])]);
     let pid = fixture.healthy("web/3").await;
     let beat = fixture.cluster.heartbeat(|_| true).await;
-    assert_eq!(beat.drivers, ["exec", "package", "nix", "nixos", "user:*", "groups", "capabilities"]);
+    assert_eq!(
+        crate::fixture::plain_drivers(&beat),
+        ["exec", "package", "nix", "nixos", "user:*", "groups", "capabilities"]
+    );
     let service = format!("icefield-n1-web-{}@3.service", old.revision().short());
     let target = format!("icefield-n1-web-3-{}.target", old.revision().short());
     assert_eq!(systemd.property(&service, "MainPID"), pid.to_string());
