@@ -117,10 +117,13 @@ impl Shared {
     }
 }
 
+/// An output of a child, and the kind of frame that carries it.
+type FramedOutput = (File, fn(Vec<u8>) -> Frame);
+
 /// The ends of a child's streams that this process has.
 struct CommandStreams {
     input: File,
-    outputs: Vec<(File, fn(Vec<u8>) -> Frame)>,
+    outputs: Vec<FramedOutput>,
 }
 
 /// Does a task, with its streams on the connection. The task is killed if the connection ends.

@@ -72,7 +72,7 @@ fn get(
 ) -> Result<StoredImage, CommandError> {
     let store = ImageStore::open(systems)?;
     match &container.image {
-        Image::RegistryClient(name) => {
+        Image::Registry(name) => {
             let reference: ImageReference = name.parse().map_err(|error| CommandError::new(format!("{error}")))?;
             if reference.registry == "localhost" {
                 return podman::take_local(&store, name, sources);
