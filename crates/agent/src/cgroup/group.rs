@@ -28,7 +28,7 @@ impl Groups {
     fn within(own: OwnGroups, instance: &str) -> Self {
         let mut reasons = Vec::new();
         if let Some(own) = &own.unified {
-            match delegate(own, instance) {
+            match beside_service(own, instance).map_or_else(|| delegate(own, instance), Ok) {
                 Ok(folder) => return Self { unified: Some(folder), memory: None, cpu: None, missing: None },
                 Err(error) => reasons.push(error.to_string()),
             }
@@ -156,6 +156,22 @@ fn make(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
         Ok(()) => Ok(folder),
         Err(source) => Err(GroupError::Create { folder, source }),
     }
+}
+
+/// Creates the agent's groups in the slice of its systemd service. Returns `None` if it is no service, or may not write there.
+///
+/// Below the service they would keep systemd from starting the next agent: a group that passes controllers on takes no process.
+fn beside_service(own: &Path, instance: &str) -> Option<PathBuf> {
+    let slice = own.parent().filter(|_| own.extension().is_some_and(|kind| kind == "service"))?;
+    let folder = make(slice, instance).ok()?;
+    // It keeps the folders above from being removed with the last replica, which would lose their controllers.
+    fs::create_dir_all(folder.join("agent")).ok()?;
+    for above in [&slice.join(FOLDER), &folder] {
+        let controllers = above.join("cgroup.subtree_control");
+        let _ = fs::write(&controllers, "+pids");
+        fs::write(&controllers, "+memory +cpu").ok()?;
+    }
+    Some(folder)
 }
 
 /// Delegates controllers to the agent's groups. In version 2, only a group without processes can do that, so the agent moves into a

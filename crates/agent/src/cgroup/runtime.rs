@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::hierarchy::{FOLDER, OwnGroups, own_folders};
+use super::hierarchy::{OwnGroups, own_folders};
 
 /// The most groups within those of a replica that are looked at.
 const MOST: usize = 256;
@@ -21,9 +21,9 @@ pub(crate) fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
         // The agent's group has another path in each hierarchy. A relative path begins there.
         return Some(below);
     }
-    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let own = Path::new(own.lines().find_map(|line| line.strip_prefix("0::"))?);
-    Some(own.components().take_while(|part| part.as_os_str() != FOLDER).collect::<PathBuf>().join(below))
+    let group = groups.first()?;
+    let mount = group.ancestors().take_while(|above| above.join("cgroup.controllers").exists()).last()?;
+    Some(Path::new("/").join(group.strip_prefix(mount).ok()?))
 }
 
 /// Returns `groups` and the groups within them, outer ones first.

@@ -107,9 +107,10 @@ impl Guest {
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        self.cut_power();
         if std::thread::panicking() {
             eprintln!("--- {}\n{}", self.name, fs::read_to_string(&self.console).unwrap_or_default());
+            eprintln!("{}", self.try_shell("journalctl -n 40 -u icefield-agent").unwrap_or_default());
         }
+        self.cut_power();
     }
 }

@@ -109,7 +109,8 @@ impl Podman {
         }
         fs::create_dir(self.folder.join("empty"))?;
         for name in OF_CONTAINERS {
-            DirBuilder::new().mode(0o711).create(self.memory.join(name))?;
+            // Without root, Podman has made one of them while it deleted the storage of an earlier boot.
+            DirBuilder::new().recursive(true).mode(0o711).create(self.memory.join(name))?;
             symlink(self.memory.join(name), storage.join(name))?;
         }
         if separates_users {
