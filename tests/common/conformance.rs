@@ -240,7 +240,7 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     it_outlives_its_agent_and_is_healed(node, &web);
 
     node.apply(&["-D", "run=no"]);
-    let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
+    let log = || node.cluster.environment.run(["logs", "web", "--since", "1h"]).stdout;
     wait_for("the program's own end", || log().contains("polite end"));
     node.await_nothing_left();
     node.apply(&["-D", "run=failing"]);
