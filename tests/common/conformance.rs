@@ -19,9 +19,10 @@ const SECRET: &str = "open \"sesame\" $HOME\n  please";
 const SERVICES: &str = r#"
 def program(name, script, env = {}, **more):
     service(name, run = RUN, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
+        replicas = 0 if var("run", default = "yes") == "idle" else 1,
         update = rolling(healthy_for = "100ms", deadline = "2m"), **more)
 
-if var("run", default = "yes") == "yes":
+if var("run", default = "yes") in ["yes", "idle"]:
     program("web", """
             trap 'echo polite end; exit 0' TERM
             echo started >> $VOLUME_DATA/starts; sync
@@ -239,8 +240,9 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     commands_run_beside_it(node);
     it_outlives_its_agent_and_is_healed(node, &web);
 
-    node.apply(&["-D", "run=no"]);
-    let log = || node.cluster.environment.run(["logs", "web", "--since", "1h"]).stdout;
+    // The log of a service that is no longer declared cannot be read.
+    node.apply(&["-D", "run=idle"]);
+    let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
     wait_for("the program's own end", || log().contains("polite end"));
     node.await_nothing_left();
     node.apply(&["-D", "run=failing"]);

@@ -263,5 +263,5 @@ async fn without_a_systemd_it_is_said() {
     assert!(message.contains("no service runs under systemd here (--systemd user)"), "{message}");
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;
     let message = report.message.unwrap();
-    assert!(message.starts_with("this agent runs no services of NixOS modules"), "{message}");
+    assert!(message.starts_with("this agent has no nixos driver"), "{message}");
 }
