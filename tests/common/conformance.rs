@@ -240,7 +240,6 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     commands_run_beside_it(node);
     it_outlives_its_agent_and_is_healed(node, &web);
 
-    // The log of a service that is no longer declared cannot be read.
     node.apply(&["-D", "run=idle"]);
     let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
     wait_for("the program's own end", || log().contains("polite end"));

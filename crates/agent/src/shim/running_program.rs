@@ -151,20 +151,22 @@ impl RunningProgram<'_> {
 }
 
 impl ProgramOutput {
-    /// Copies one piece of the output to the log. Returns true if there may be more now.
-    pub(super) fn copy(&mut self) -> bool {
+    /// Copies one piece of the output to the log.
+    fn copy(&mut self) {
         let mut buffer = [0; 64 << 10];
         match self.pipe.try_read(&mut buffer) {
-            Ok(length) if length > 0 => {
-                self.log.write(&buffer[..length]);
-                true
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => true,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
-            _ => {
-                self.is_open = false;
-                false
-            }
+            Ok(length) if length > 0 => self.log.write(&buffer[..length]),
+            Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+            _ => self.is_open = false,
+        }
+    }
+
+    /// Copies all that is in the pipe after the program has ended.
+    pub(super) fn copy_rest(&mut self) {
+        let mut buffer = [0; 64 << 10];
+        // `try_read` would miss the last words of a program, if the runtime has not yet seen them arrive.
+        while let Ok(length @ 1..) = rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer)) {
+            self.log.write(&buffer[..length]);
         }
     }
 }

@@ -73,7 +73,7 @@ async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
         RunningProgram { pid, process: &record.process, order: &order, home, groups: &groups, fence, output, signals };
     let end = program.ended().await?;
     end_leftovers(&groups);
-    while program.output.copy() {}
+    program.output.copy_rest();
     let at = end.at;
     let outcome = match std::fs::read_to_string(home.start_error()) {
         Ok(message) if !message.is_empty() => Outcome::NotStarted { message },
