@@ -7,6 +7,7 @@ use std::process::{Child, Command};
 
 use serde_json::Value;
 
+use crate::common::conformance::{Node, Subject, conform};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{all_healthy, example, has_nix, replicas};
 use crate::control_group::{self, ControlGroup};
@@ -213,4 +214,29 @@ fn a_machines_systemd_runs_services_with_users_of_their_own_with_nix_with_system
         fs::read_dir(machine.path("run/systemd/dynamic-uid")).is_ok_and(|users| users.count() == 0)
     });
     assert!(!machine.path("etc/guestbook").exists());
+}
+
+/// A module whose only unit runs the script of a service of the conformance suite.
+const MODULE: &str = r#"{
+  systemd.services.main = {
+    wantedBy = [ "multi-user.target" ];
+    serviceConfig.ExecStart = ''/bin/sh -c 'eval "$$SCRIPT"' '';
+  };
+}"#;
+
+#[test]
+fn modules_conform_with_nix_with_systemd_with_unshare_with_busybox() {
+    let test = "modules_conform";
+    let Some(manager) = control_group::manager(test).filter(|_| has_nix(test)) else { return };
+    let mut node = Node::new(40);
+    let environment = &mut node.cluster.environment;
+    environment.use_own_store();
+    environment.write("main.nix", MODULE);
+    environment.write("nixos.nix", include_str!("common/nixos.nix"));
+    let units = environment.write("units/log", "");
+    let machine = Machine::start(manager, units.parent().unwrap(), "");
+    node.run_on(machine.first);
+    node.join(&["--systemd", "system", "--allow-user", "nobody"]);
+    let run = r#"nixos([nix_file("main.nix")], nixpkgs = "./nixos.nix")"#;
+    conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ const SECRET: &str = "open \"sesame\" $HOME\n  please";
 
 const SERVICES: &str = r#"
 def program(name, script, env = {}, **more):
-    service(name, run = RUN, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
+    service(name, run = RUN, user = USER, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
         replicas = 0 if var("run", default = "yes") == "idle" else 1,
         update = rolling(healthy_for = "100ms", deadline = "2m"), **more)
 
@@ -50,17 +51,52 @@ pub(crate) struct Node {
     options: Vec<String>,
     /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.
     preparation: String,
+    /// The first process of the machine that the agent runs on, if that has a systemd of its own.
+    machine: Option<u32>,
+    /// The control groups that an interrupted test has left under the node's name.
+    earlier_groups: String,
 }
+
+/// Lists the control groups of the replicas of all nodes with the name `$NODE`.
+const LIST_GROUPS: &str = r#"find /sys/fs/cgroup -type d -path "*/icefield/$NODE-*/*" ! -name agent"#;
 
 impl Node {
     /// Starts a server. The node is `nNUMBER`, and no other test may have the same number.
     pub(crate) fn new(number: u8) -> Self {
-        Self {
+        let mut node = Self {
             cluster: SecureCluster::start(),
             name: format!("n{number}"),
             options: Vec::new(),
             preparation: String::new(),
+            machine: None,
+            earlier_groups: String::new(),
+        };
+        node.earlier_groups = node.output_of(LIST_GROUPS);
+        node
+    }
+
+    /// Has the agent run on the machine with this first process.
+    pub(crate) fn run_on(&mut self, machine: u32) {
+        self.machine = Some(machine);
+        self.prepare_agent(&format!(
+            r#"set -- nsenter --target {machine} --all --wd="$PWD" setpriv --pdeathsig KILL "$@""#
+        ));
+    }
+
+    /// Kills a process by the id that it has on the node.
+    fn kill(&self, pid: &Value) {
+        match self.machine {
+            Some(machine) => {
+                drop(self.output_of(&format!("nsenter --target {machine} --pid sh -c 'kill -KILL {pid}'")))
+            }
+            None => kill(pid),
         }
+    }
+
+    /// Runs a script that gets the node's name as `$NODE` and its folder as `$DATA`, and returns its output.
+    fn output_of(&self, script: &str) -> String {
+        let output = Command::new("sh").args(["-c", script]).env("DATA", self.data()).env("NODE", &self.name).output();
+        String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
     }
 
     /// Starts the node's agent with these options.
@@ -98,7 +134,7 @@ impl Node {
         self.prepare_agent(&format!(
             r#"mount --bind subuid /etc/subuid; mount --bind subuid /etc/subgid; mount --bind "$1" icefield; shift
             mkdir -p {data} nobody; chown nobody: {data} nobody; chmod 755 {data}/..
-            export HOME=$PWD/nobody PATH=/usr/bin:/bin
+            export HOME=$PWD/nobody PATH=$(dirname "$(command -v podman)"):/usr/bin:/bin
             set -- setpriv --reuid=nobody --regid=nogroup --clear-groups "$PWD/icefield" "$@""#
         ));
     }
@@ -117,7 +153,7 @@ impl Node {
     }
 
     /// Returns the agent's folder.
-    pub(crate) fn data(&self) -> std::path::PathBuf {
+    pub(crate) fn data(&self) -> PathBuf {
         self.cluster.data(&self.name)
     }
 
@@ -181,25 +217,24 @@ impl Node {
 
     /// Waits until the node has no replica, and no process, mount or control group of one.
     pub(crate) fn await_nothing_left(&self) {
-        let data = self.data().display().to_string();
-        let lines = |command: &str| {
-            let output =
-                Command::new("sh").args(["-c", command]).env("DATA", &data).env("NODE", &self.name).output().unwrap();
-            String::from_utf8_lossy(&output.stdout).into_owned()
-        };
         let started = Instant::now();
         loop {
             let left = [
                 r#"ls "$DATA/replicas""#,
                 r#"grep -las "$DATA/\(replicas\|containers\|machines\|packages\)" /proc/[0-9]*/cmdline | grep -v /proc/$$/"#,
                 r#"grep "$DATA/containers/storage/overlay/.*merged" /proc/self/mounts"#,
-                r#"find /sys/fs/cgroup -type d -path "*/icefield/$NODE-*/*" ! -name agent"#,
+                LIST_GROUPS,
             ];
-            let left = left.map(lines).concat();
+            let mut left = left.map(|script| self.output_of(script)).concat();
+            if let Some(machine) = self.machine {
+                left += &self.output_of(&format!("ls /proc/{machine}/root/run/systemd/system | grep ^icefield-"));
+            }
+            let left: Vec<&str> =
+                left.lines().filter(|line| !self.earlier_groups.lines().any(|earlier| earlier == *line)).collect();
             if left.is_empty() {
                 return;
             }
-            assert!(started.elapsed() < super::PATIENCE, "this is left:\n{left}");
+            assert!(started.elapsed() < super::PATIENCE, "this is left: {left:#?}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }
@@ -226,7 +261,11 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     } else {
         "true"
     };
-    node.declare(&format!("RUN = {run}\nHOG = {hog:?}\nMEMORY = \"{memory}MiB\"\nFILES = \"{files}\"\n{SERVICES}"));
+    // Units get volumes only as a user that the machine has.
+    let user = if node.machine.is_some() { "\"nobody\"" } else { "None" };
+    node.declare(&format!(
+        "RUN = {run}\nUSER = {user}\nHOG = {hog:?}\nMEMORY = \"{memory}MiB\"\nFILES = \"{files}\"\n{SERVICES}"
+    ));
     assert_eq!(node.run_with(&["secret", "set", "key"], SECRET).code, Some(0));
     node.apply(&[]);
     let web = node.healthy("web");
@@ -247,7 +286,10 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     node.apply(&["-D", "run=failing"]);
     let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
     if subject.has_limits && rustix::process::geteuid().is_root() {
-        node.says("hog", &format!("out of memory (limit {memory}MiB)"));
+        // systemd learns the reason only from control groups of version 2.
+        let knows_reason = node.machine.is_none() || Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+        let reason = format!("out of memory (limit {memory}MiB)");
+        node.says("hog", if knows_reason { &reason } else { "killed by SIGKILL" });
     }
     node.says("deaf", "not healthy within 1s");
     let later = node.until("crash", "it waits for its next start", |replica| replica["state"] == "failed");
@@ -289,8 +331,13 @@ fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
     assert_eq!((&node.healthy("web")["pid"], node.page(web, "starts").as_deref()), (&web["pid"], Some("started\n")));
 
     let other = |before: &Value, replica: &Value| replica["state"] == "healthy" && replica["pid"] != before["pid"];
-    kill(&web["pid"]);
+    node.kill(&web["pid"]);
     let second = node.until("web", "healed", |replica| other(web, replica));
+    assert_eq!(node.page(&second, "starts").as_deref(), Some("started\nstarted\n"), "its volume stays");
+    // Units have no supervisor, and cannot be singletons.
+    if node.machine.is_some() {
+        return;
+    }
 
     // The supervisor has the fence of a singleton, so no program may outlive it.
     node.kill_agent();
@@ -299,6 +346,5 @@ fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
     let is_gone = || fs::read(format!("/proc/{}/cmdline", second["pid"])).unwrap_or_default().is_empty();
     wait_for("the end of the program", is_gone);
     node.start_agent();
-    let third = node.until("web", "healed again", |replica| other(&second, replica));
-    assert_eq!(node.page(&third, "starts").as_deref(), Some("started\nstarted\nstarted\n"), "its volume stays");
+    node.until("web", "healed again", |replica| other(&second, replica));
 }

@@ -86,7 +86,9 @@ impl AgentLoop {
         let mut waiting = self.requirements.request_missing(plan);
         waiting.extend(self.waiting_for_volumes());
         for (id, reason) in &waiting {
-            if self.state.waits_for(id) != Some(reason) {
+            // After a restart of the agent, everything is missing for a moment, also for the replicas that run.
+            let runs = plan.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
+            if !runs && self.state.waits_for(id) != Some(reason) {
                 tracing::info!(replica = %id, "cannot be started for now: {reason}");
             }
         }

@@ -60,6 +60,11 @@ impl NodeState {
         self.held.contains_key(id) && self.replicas.get(id).is_none_or(Replica::is_down)
     }
 
+    /// Returns true if a replica has a process of this revision.
+    pub(crate) fn runs(&self, id: &ReplicaId, revision: &Revision) -> bool {
+        self.replicas.get(id).is_some_and(|replica| !replica.is_down()) && self.revision(id).as_ref() == Some(revision)
+    }
+
     /// Returns what a replica waits for, if it cannot be started for now.
     pub(crate) fn waits_for(&self, id: &ReplicaId) -> Option<&String> {
         self.waiting.get(id)

@@ -230,7 +230,7 @@ fn outcome(order: &RunOrder, units: &UnitOrder, states: &[UnitState]) -> Outcome
     let outcome = match state.was_tried {
         true => state.outcome(order.memory),
         // It has run, but systemd forgets the result if somebody stops the target by hand.
-        false => Outcome::Unknown { message: "it was stopped, and not by this agent".into() },
+        false => Outcome::Unknown { message: "systemd was told to stop it".into() },
     };
     match units.is_main(name) {
         true => outcome,

@@ -92,7 +92,7 @@ impl UnitState {
             _ if !self.condition => {
                 Outcome::NotStarted { message: "a condition of its unit is not met on this node".into() }
             }
-            ("success" | "", _) => unknown("it was stopped, and not by this agent"),
+            ("success" | "", _) => unknown("systemd was told to stop it"),
             (result, _) => Outcome::Unknown { message: format!("it failed: {result}") },
         }
     }

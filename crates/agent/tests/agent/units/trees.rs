@@ -102,7 +102,7 @@ async fn timers_and_what_is_done_once_are_replicas_with_systemd() {
     fixture.start_with(config(&fixture, systemd.config())).await;
     let report = fixture.report("db/0", |report| report.restarts == 1 && report.state == ReplicaState::Healthy).await;
     let reported = report.message.unwrap();
-    assert!(reported.contains(&format!("{timer}: it was stopped, and not by this agent")), "{reported}");
+    assert!(reported.contains(&format!("{timer}: systemd was told to stop it")), "{reported}");
 
     // A one-shot service is healthy when it is done, and failed if it fails.
     let done =
