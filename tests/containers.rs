@@ -168,6 +168,7 @@ one("mighty", container(archive("good.tar"), ["sleep", "1000"], network = "host"
     mounts = {"/node": node_path("/etc")}), user = "root")
 one("device", container(archive("device.tar"), ["sleep", "1000"]))
 one("escape", container(archive("escape.tar"), ["sleep", "1000"]))
+one("nested", container(archive("good.tar"), ["true"], mounts = {"/site": folder("site")}, tmpfs = ["/site/cache"]))
 one("garbage", container(archive("garbage.tar"), ["true"]))
 one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
@@ -191,14 +192,8 @@ fn settings_hold_and_broken_containers_leave_the_others_alone_with_podman() {
     node.apply(&[]);
     let good = node.healthy("good");
     node.says("garbage", "cannot unpack its image");
-    node.healthy("escape");
-    let escaped =
-        Command::new("find").arg(node.data()).args(["-name", "escaped", "-printf", "%h\n"]).output().unwrap().stdout;
-    let escaped = String::from_utf8_lossy(&escaped);
-    assert!(
-        escaped.contains("/diff") && escaped.lines().all(|at| at.ends_with("/diff") || at.ends_with("/merged")),
-        "{escaped}"
-    );
+    node.says("escape", "a layer has \"../../escaped\", which leads out of it");
+    node.says("nested", "cannot mount /site/cache: the folder at /site is read-only, and has no cache");
     node.says("missing", "\"nope\": executable file not found");
     node.says("empty", "its image names no program");
     let script = "id -u; cat text /run/secrets/key; echo; ulimit -n; touch /cache/a /var/lib/data/a && ls $VOLUME_DATA
@@ -217,7 +212,9 @@ fn settings_hold_and_broken_containers_leave_the_others_alone_with_podman() {
     let shown = node.shell("mighty", "readlink /proc/self/ns/net; test -c /dev/fuse && cat /node/passwd");
     assert_eq!(shown, format!("{}\n{}", own.display(), fs::read_to_string("/etc/passwd").unwrap()));
     node.healthy("device");
-    assert_eq!(node.shell("device", "head -c 1 /mem > /dev/null 2>&1 || echo refused"), "refused\n");
+    assert_eq!(node.shell("device", "test -e /mem || echo left out"), "left out\n");
+    let groups = fs::read_to_string(format!("/proc/{}/cgroup", good["pid"])).unwrap();
+    assert!(groups.contains("/good-0"), "Podman and the network are limited, too: {groups}");
     assert_eq!(node.healthy("good")["pid"], good["pid"]);
     node.declare("");
     node.apply(&[]);

@@ -86,7 +86,7 @@ fn open(mut file: File, most: u64) -> io::Result<Option<Archive<impl Read>>> {
         }
         _ => Box::new(file),
     };
-    let mut limited = Limited { from: decompressed, left: most, most };
+    let mut limited = Limited::new(decompressed, most);
     let mut head = Vec::new();
     // What cannot be decompressed is no archive, but may be a program that begins in the same way.
     let is_archive = Read::by_ref(&mut limited).take(512).read_to_end(&mut head).is_ok() && has_mark(&head);
@@ -98,10 +98,16 @@ fn has_mark(head: &[u8]) -> bool {
 }
 
 /// Refuses to read more than a number of bytes, since a small file can be decompressed to any size.
-struct Limited<R> {
+pub(crate) struct Limited<R> {
     from: R,
     left: u64,
     most: u64,
+}
+
+impl<R> Limited<R> {
+    pub(crate) const fn new(from: R, most: u64) -> Self {
+        Self { from, left: most, most }
+    }
 }
 
 impl<R: Read> Read for Limited<R> {

@@ -4,15 +4,17 @@
 //! archive contains, it writes nothing outside of the destination, and each file is there whole or not at all.
 //!
 //! [`pack_exactly`] and [`unpack_exactly`] copy the data of services with everything that belongs to it. [`extract`] takes archives
-//! that other programs have made.
+//! that other programs have made, and [`clean_layer`] makes a layer of an image safe for a container engine.
 
 mod entry;
 mod exact;
 mod extract;
+mod layer;
 mod pack;
 mod unpack;
 
 pub use exact::{ExactUnpackError, UnpackedExactly, pack_exactly, size_of, unpack_exactly};
 pub use extract::{extract, extract_files};
+pub use layer::clean_layer;
 pub use pack::pack;
 pub use unpack::{UnpackError, Unpacked, unpack};

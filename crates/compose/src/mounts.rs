@@ -1,6 +1,7 @@
 //! Volumes, bind mounts, secrets and configs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use crate::service::{ServiceReader, project_path};
 use crate::starlark::{SourceList, enclose, quote, unique_name, valid_name};
@@ -13,6 +14,8 @@ struct MountTable {
     targets: BTreeSet<String>,
     /// The name of each volume, by its source in the Compose file.
     volumes: BTreeMap<String, String>,
+    /// The paths at which the image has what a folder of the project would have covered.
+    in_image: Vec<String>,
     mounts: SourceList,
     files: Vec<String>,
     tmpfs: Vec<String>,
@@ -41,7 +44,10 @@ impl MountTable {
 impl ServiceReader<'_> {
     pub(crate) fn mounts(&mut self) -> Result<(), ComposeError> {
         let mut table = MountTable::default();
-        for item in self.list("volumes") {
+        // Anonymous volumes come last, because they depend on the folders that they lie in.
+        let mut volumes = self.list("volumes");
+        volumes.sort_by_key(|item| matches!(item, Yaml::Text(text) if !text.contains(':')));
+        for item in volumes {
             self.volume(item, &mut table)?;
         }
         for section in ["secrets", "configs"] {
@@ -108,6 +114,8 @@ impl ServiceReader<'_> {
         let Some(target) = self.claim(&target, table) else { return Ok(()) };
         if kind == "tmpfs" {
             table.tmpfs.push(quote(&target));
+        } else if source.is_empty() && table.in_image.iter().any(|outer| Path::new(&target).starts_with(outer)) {
+            self.note(format!("the volume at {target} is left out, as it would hide the image's files"));
         } else if source.is_empty() {
             table.add_volume(&target, &target);
         } else if source.ends_with("docker.sock") {
@@ -144,8 +152,19 @@ impl ServiceReader<'_> {
         };
         let is_data = !read_only && (target.starts_with("/var/lib/") || target.ends_with("data"));
         match self.files.kind(&path) {
+            ProjectEntry::Folder if !is_data && self.draft.copied_folder.as_ref() == Some(&path) => {
+                self.note(format!(
+                    "{source} is not mounted: the image has it, and `icefield dev` builds it after each change"
+                ));
+                table.in_image.push(target.to_owned());
+            }
             ProjectEntry::Folder if !is_data => {
                 table.mounts.entry(target, format!("folder({})", quote(&path)));
+                if path == "." || self.files.read(&format!("{path}/.env")).is_some() {
+                    self.note(format!(
+                        "all files of {source} go to the cluster; name secret ones in folder(exclude = […])"
+                    ));
+                }
                 if !read_only {
                     self.note(format!("{target} is a read-only copy of {source}; `icefield apply` brings changes"));
                 }

@@ -28,10 +28,11 @@ pub fn convert(
     let mut variables = ComposeVariables::default();
     variables.load(&files.read(".env").unwrap_or_default())?;
     variables.mark_tree(&mut root)?;
-    let Yaml::Map(services) = root.take("services") else { return Err(ComposeError::NoServices) };
+    let Yaml::Map(mut services) = root.take("services") else { return Err(ComposeError::NoServices) };
     if services.len() > MOST_SERVICES {
         return Err(ComposeError::TooLarge);
     }
+    share_builds(&mut services, &mut variables)?;
     let cluster = match (cluster, root.take("name")) {
         (Some(name), _) => name.to_owned(),
         (None, Yaml::Text(name)) => valid_name(&variables.fix(&name)),
@@ -77,6 +78,22 @@ pub fn convert(
         declaration += &call;
     }
     Ok(ComposeConversion { declaration, notes })
+}
+
+/// Gives each service that runs the image of another one's build that same build. Otherwise the name would be pulled from a registry.
+fn share_builds(services: &mut [(String, Yaml)], variables: &mut ComposeVariables) -> Result<(), ComposeError> {
+    for at in 0..services.len() {
+        let keys = &services[at].1;
+        let Some(image) = keys.get("image").filter(|_| keys.get("build").is_none()) else { continue };
+        let mut others = services.iter().filter(|(_, other)| other.get("image") == Some(image));
+        if let Some(build) = others.find_map(|(_, other)| other.get("build")).cloned()
+            && let Yaml::Map(keys) = &mut services[at].1
+        {
+            variables.spend(format!("{build:?}").len())?;
+            keys.push(("build".to_owned(), build));
+        }
+    }
+    Ok(())
 }
 
 fn report_top_level(mut root: Yaml, notes: &mut Vec<String>) {

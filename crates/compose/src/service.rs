@@ -17,6 +17,8 @@ pub(crate) struct ServiceDraft {
     pub(crate) compose_name: String,
     pub(crate) name: String,
     pub(crate) image: String,
+    /// The folder of the project that its build copies into the image as a whole.
+    pub(crate) copied_folder: Option<String>,
     /// The arguments of `container()`.
     pub(crate) container: SourceList,
     /// The arguments of `service()` or `job()`.
@@ -199,9 +201,10 @@ impl ServiceReader<'_> {
             self.note(format!("the built image does not get the name {}", self.draft.image));
         }
         let mut build = SourceList(vec![quote(&context)]);
-        if let Some(file) = self.setting("build.dockerfile", |file| project_path(&format!("{context}/{file}"))) {
-            build.set("file", quote(&file));
-        }
+        let file = self.setting("build.dockerfile", |file| project_path(&format!("{context}/{file}")));
+        file.iter().for_each(|file| build.set("file", quote(file)));
+        let instructions = self.files.read(&file.unwrap_or_else(|| format!("{context}/Dockerfile")));
+        self.draft.copied_folder = instructions.is_some_and(|text| copies_context(&text)).then_some(context);
         if let Some(target) = self.setting("build.target", |target| Some(quote(target))) {
             build.set("target", target);
         }
@@ -267,6 +270,15 @@ impl ServiceReader<'_> {
         self.draft.arguments.group("env", "{", &entries, "}");
         Ok(())
     }
+}
+
+/// True if a Dockerfile has an instruction like `COPY . /app`.
+fn copies_context(instructions: &str) -> bool {
+    instructions.lines().any(|line| {
+        let mut words = line.split_whitespace().filter(|word| !word.starts_with("--") || word.starts_with("--from"));
+        words.next().is_some_and(|word| word.eq_ignore_ascii_case("COPY") || word.eq_ignore_ascii_case("ADD"))
+            && matches!(words.next(), Some("." | "./"))
+    })
 }
 
 /// Returns the note for a key that has no counterpart, with the consequence if there is a common one.

@@ -67,6 +67,24 @@ fn keys_are_carried_over_or_noted() {
 }
 
 #[test]
+fn a_built_image_is_shared_and_its_sources_are_not_mounted_over_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let text =
+        "services: {web: {build: ., image: shop, volumes: [/app/node_modules, '.:/app']}, worker: {image: shop}}";
+    let declaration = |instructions: &str| {
+        fs::write(folder.path().join("Dockerfile"), instructions).unwrap();
+        convert(text, "test", None, &FixtureFolder(folder.path().into())).unwrap().declaration
+    };
+    let copied = declaration("FROM node\nCOPY --chown=node . /app\n");
+    assert_eq!(copied.matches(r#"container(dockerfile("."))"#).count(), 2, "{copied}");
+    let mounted = declaration("FROM node\nCOPY --from=build . /app\n");
+    assert!(
+        mounted.contains(r#""/app": folder(".")"#) && mounted.contains("all files of . go to the cluster"),
+        "{mounted}"
+    );
+}
+
+#[test]
 fn hostile_files_are_refused() {
     let service = "services: {a: {image: b}}\n";
     let level = |n: usize| format!("a{}: &a{} [{}]\n", n + 1, n + 1, format!("*a{n},").repeat(9));

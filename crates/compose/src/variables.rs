@@ -168,6 +168,8 @@ impl ComposeVariables {
             let is_sensitive = ["PASS", "SECRET", "TOKEN", "KEY"].iter().any(|word| identifier.contains(word));
             if value.is_none() {
                 notes.push(format!("{name} has no value; give one with -D {name}=VALUE"));
+            } else if is_sensitive && value.as_deref() == Some("") {
+                notes.push(format!("{name} is empty; give it a value with -D {name}=VALUE, or use secret()"));
             } else if is_sensitive && self.dotenv.contains_key(name) {
                 notes.push(format!("{name} is copied from .env; use secret() before you share this file"));
             }

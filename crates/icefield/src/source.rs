@@ -9,6 +9,7 @@ use icefield_spec::{Problem, Spec};
 
 use crate::args::SourceArgs;
 use crate::command_error::CommandError;
+use crate::commands::find_compose_file;
 use crate::output;
 use crate::paint::{mark_colours, style};
 
@@ -53,6 +54,14 @@ impl Source {
         };
         let metadata = fs::metadata(given).map_err(|error| missing(given, &error))?;
         let path = if metadata.is_dir() { given.join(ROOT_FILE) } else { given.clone() };
+        if let Some(compose) = find_compose_file(given).filter(|_| !metadata.is_dir() || !path.exists()) {
+            let out = compose.with_file_name(ROOT_FILE);
+            return Err(CommandError::new(format!("{} is no declaration", compose.display())).hint(format!(
+                "icefield import {} --out {}",
+                compose.display(),
+                out.display()
+            )));
+        }
         if metadata.is_dir() && !path.exists() {
             return Err(CommandError::new(format!("{} is a folder without {ROOT_FILE}", given.display()))
                 .hint("name a file, or a folder that has one"));

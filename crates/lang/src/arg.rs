@@ -266,7 +266,13 @@ impl<'c, 'v> Arg<'c, 'v> {
         all(entries.into_iter().enumerate().map(|(at, (key, value))| {
             let Some(text) = key.unpack_str() else {
                 let step = Step::Entry(at);
-                return self.within(step, key).mismatch("text", Some(format!("put it in quotes: \"{key}\"")));
+                let help = match self.step {
+                    Step::Parameter { name: "ports" | "publish", .. } => {
+                        format!("a key is the name of a port: {}", self.example)
+                    }
+                    _ => format!("put it in quotes: \"{key}\""),
+                };
+                return self.within(step, key).mismatch("text", Some(help));
             };
             let entry = read(text, &self.within(Step::Value(text.to_owned()), value))?;
             Some((text.to_owned(), entry))

@@ -9,7 +9,7 @@ use starlark::values::{Heap, Value};
 use crate::arg::Arg;
 use crate::call_site::{CallSite, Location, Step};
 use crate::docs::{FunctionDoc, ParameterDoc};
-use crate::functions::{Function, Outcome};
+use crate::functions::{Function, Outcome, SERVICE};
 use crate::report::Report;
 use crate::session::Session;
 use crate::value::{ComponentRef, Extra, Placeholder};
@@ -113,7 +113,14 @@ impl<'c, 'v> Call<'c, 'v> {
 
     fn report_unknown(&self, name: &str) {
         let known = self.doc.parameters.iter().map(|parameter| parameter.name);
+        let is_of_service = SERVICE.doc.parameters.iter().any(|parameter| parameter.name == name);
         let help = match nearest(name, known.clone()) {
+            _ if name == "image" && known.clone().any(|name| name == "run") => {
+                "write run = container(\"IMAGE\")".to_owned()
+            }
+            _ if is_of_service && ["container", "microvm"].contains(&self.doc.name) => {
+                format!("{name} belongs to service()")
+            }
             Some(near) => format!("did you mean {near:?}?"),
             None => format!("{}() knows {}", self.doc.name, known.collect::<Vec<_>>().join(", ")),
         };

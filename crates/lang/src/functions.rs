@@ -31,6 +31,7 @@ mod volume;
 
 use starlark::values::Value;
 
+pub(crate) use self::service::SERVICE;
 use crate::call::Call;
 use crate::component::Component;
 use crate::docs::FunctionDoc;

@@ -85,9 +85,11 @@ impl Run {
             "container" => "Podman (Debian: apt install podman slirp4netns)",
             "microvm-qemu" => "QEMU and mke2fs (Debian: apt install qemu-system-x86 e2fsprogs)",
             "microvm-firecracker" => "Firecracker, /dev/kvm, mke2fs, slirp4netns, ip and unshare",
-            "container-qemu" => "Podman, QEMU, mke2fs, and a kernel that it can read (in /boot, or --guest-kernel)",
+            "container-qemu" => {
+                "Podman, QEMU, mke2fs, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
+            }
             "container-firecracker" => {
-                "Podman, Firecracker, /dev/kvm, mke2fs, slirp4netns, ip, unshare, and the option --guest-kernel"
+                "Podman, Firecracker, /dev/kvm, mke2fs, slirp4netns, ip, unshare, and $ICEFIELD_GUEST_KERNEL"
             }
             _ => return None,
         })

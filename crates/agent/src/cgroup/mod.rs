@@ -15,5 +15,5 @@ pub(crate) use group::Groups;
 pub(crate) use hierarchy::groups_of;
 pub(crate) use leftovers::Leftovers;
 pub(crate) use memory_kills::{killed_singly, last_killed, memory_kills};
-pub(crate) use runtime::{has_version_1, path_for_runtime, with_subgroups};
+pub(crate) use runtime::{group_for_monitor, groups_of_container, has_version_1, path_for_runtime, with_subgroups};
 pub(crate) use tasks::most_tasks;

@@ -1,6 +1,7 @@
 //! The groups that a container runtime creates within those of a replica.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::hierarchy::{OwnGroups, own_folders};
@@ -24,6 +25,23 @@ pub(crate) fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     let group = groups.first()?;
     let mount = group.ancestors().take_while(|above| above.join("cgroup.controllers").exists()).last()?;
     Some(Path::new("/").join(group.strip_prefix(mount).ok()?))
+}
+
+/// Returns the group for the processes that run a container, given that of its replica.
+pub(crate) fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
+    if is_version_1(group) {
+        return Ok(group.to_owned());
+    }
+    // In version 2, a group with limited groups in it can have no processes of its own.
+    let own = group.join("monitor");
+    fs::create_dir_all(&own).map(|()| own)
+}
+
+/// Returns the groups that Podman has made for a container within those of its replica.
+pub(crate) fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
+    let is_podmans =
+        |group: &PathBuf| group.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"libpod-"));
+    with_subgroups(groups).into_iter().filter(is_podmans).collect()
 }
 
 /// Returns `groups` and the groups within them, outer ones first.

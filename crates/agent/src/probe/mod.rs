@@ -38,8 +38,13 @@ pub(crate) struct CheckedReplica {
 
 /// Runs a health check and waits for its result, up to its timeout.
 pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> CheckResult {
+    let is_forwarded = replica.order.sandbox.as_ref().is_some_and(|sandbox| sandbox.forwards_ports);
     match check(health, replica).await {
         Ok(()) => CheckResult::Passed,
+        // A forwarder accepts each connection, and closes it if nothing listens behind it.
+        Err(CheckFailure::Connect { .. } | CheckFailure::Disconnected { .. }) if is_forwarded => CheckResult::Failed(
+            "its port does not answer; inside, it must listen on 0.0.0.0, and on the port's own number or that of publish".into(),
+        ),
         Err(failure) => CheckResult::Failed(failure.to_string()),
     }
 }

@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 use super::exec_error::ExecError;
 use super::surroundings::take_on;
 use super::{FAILED, NOT_EXECUTED, RunOrder, too_long};
+use crate::cgroup::group_for_monitor;
 use crate::data::{ReplicaHome, record};
 use crate::driver::driver_of;
 
@@ -94,12 +95,24 @@ pub(crate) fn secrets_of(order: &RunOrder) -> Result<SecretValues, ExecError> {
     Ok(variables.into_iter().map(|(name, value)| (name, Zeroizing::new(value))).collect())
 }
 
-/// Moves this process into the control groups of the replica.
+/// Moves this process into the control groups of the replica. It must have only one thread.
 pub(super) fn join_groups(order: &RunOrder) -> Result<(), ExecError> {
+    order.groups.iter().try_for_each(|group| join_group(group))
+}
+
+/// Moves this process under the limits of the replica, and leaves room for the groups of a container.
+pub(crate) fn join_beside_container(order: &RunOrder) -> Result<(), ExecError> {
     for group in &order.groups {
-        // `0` stands for the process that writes it.
-        std::fs::write(group.join("cgroup.procs"), "0")
-            .map_err(|source| ExecError::JoinGroup { group: group.clone(), source })?;
+        let own = group_for_monitor(group).map_err(|source| ExecError::JoinGroup { group: group.clone(), source })?;
+        join_group(&own)?;
     }
     Ok(())
+}
+
+fn join_group(group: &Path) -> Result<(), ExecError> {
+    // Version 1 can move a single thread. To move a process, the kernel waits for all processors, which takes 10 ms and more.
+    let tasks = group.join("tasks");
+    let file = if tasks.exists() { tasks } else { group.join("cgroup.procs") };
+    // `0` stands for the writer.
+    std::fs::write(file, "0").map_err(|source| ExecError::JoinGroup { group: group.to_owned(), source })
 }

@@ -46,7 +46,7 @@ use std::path::PathBuf;
 pub(crate) use bounded::fail;
 pub(crate) use command::{become_part, do_as_replica, order as order_of_companion};
 pub(crate) use copy::{pack, unpack};
-pub(crate) use exec::{SecretValues, become_program, secrets_of};
+pub(crate) use exec::{SecretValues, become_program, join_beside_container, secrets_of};
 pub(crate) use exec_error::ExecError;
 pub(crate) use fence::extend_deadline;
 pub(crate) use file_view::renew_private_tmp;

@@ -6,6 +6,8 @@
 mod groups;
 mod processes;
 
+use std::path::PathBuf;
+
 use axum::Router;
 use axum::http::StatusCode;
 use axum::response::Json;
@@ -13,7 +15,7 @@ use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
 use icefield_spec::{Bytes, Millis, Name};
 
-use crate::cgroup::groups_of;
+use crate::cgroup::{groups_of, groups_of_container};
 use crate::data::{Home, ReplicaHome, record};
 use crate::process::{Process, lock_holder};
 use crate::shim::{ProcessRecord, RunOrder};
@@ -43,10 +45,7 @@ fn measure(home: &Home, node: Name) -> NodeUsage {
     let known = home.known_replicas().unwrap_or_default();
     let replicas = known.into_iter().filter_map(|(replica, home)| {
         let (order, process) = running(&home)?;
-        let groups = match (&order.units, process.pid()) {
-            (Some(_), Some(pid)) => groups_of(pid),
-            _ => order.groups.clone(),
-        };
+        let (groups, memory_limit) = limited_part(&order, &process);
         let mut used = groups::read(&groups);
         if used.cpu_time.is_none() || used.memory.is_none() {
             let root = lock_holder(&home.lock()).ok().flatten().or(process.pid())?;
@@ -59,11 +58,26 @@ fn measure(home: &Home, node: Name) -> NodeUsage {
             run: order.run,
             cpu_time: used.cpu_time.unwrap_or(0),
             memory: Bytes::new(used.memory.unwrap_or(0)),
-            memory_limit: order.memory,
+            memory_limit,
         })
     });
     let replicas = replicas.collect();
     NodeUsage { node, at: Millis::new(Uptime::now().millis()), replicas }
+}
+
+/// Returns the control groups that are measured for a replica, and their limit.
+fn limited_part(order: &RunOrder, process: &Process) -> (Vec<PathBuf>, Bytes) {
+    match (&order.units, &order.sandbox, process.pid()) {
+        (Some(_), _, Some(pid)) => (groups_of(pid), order.memory),
+        (_, Some(sandbox), _) => match groups_of_container(&order.groups) {
+            // The node cannot tell the memory of a guest from that of its machine.
+            own if own.is_empty() => {
+                (order.groups.clone(), Bytes::new(order.memory.get().saturating_add(sandbox.overhead.get())))
+            }
+            own => (own, order.memory),
+        },
+        _ => (order.groups.clone(), order.memory),
+    }
 }
 
 /// Returns the run and the process of a replica that runs.

@@ -44,7 +44,7 @@ pub(crate) struct ImportArgs {
 const AT_A_TIME: usize = 4;
 
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
-    if let Some(file) = import_compose::find(Path::new(&arguments.flake)) {
+    if let Some(file) = import_compose::find_compose_file(Path::new(&arguments.flake)) {
         let cluster = arguments.cluster.as_ref().map(Name::as_str);
         let text = import_compose::declaration(&file, arguments.out.as_deref(), cluster)?;
         match &arguments.out {
@@ -155,7 +155,10 @@ fn last_part(flake: &str) -> &str {
 fn write(path: &Path, text: &str) -> Result<(), CommandError> {
     let written =
         OpenOptions::new().write(true).create_new(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| CommandError::caused_by(format!("cannot write {}", path.display()), &error))
+    written.map_err(|error| {
+        let failure = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
+        if path.exists() { failure.hint("import overwrites nothing; move that file away first") } else { failure }
+    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::output;
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// Returns the Compose file that `given` means: a YAML file, or one in a folder that has no flake.
-pub(super) fn find(given: &Path) -> Option<PathBuf> {
+pub(crate) fn find_compose_file(given: &Path) -> Option<PathBuf> {
     if !given.is_dir() {
         return given.extension().is_some_and(|ending| ending == "yaml" || ending == "yml").then(|| given.to_owned());
     }

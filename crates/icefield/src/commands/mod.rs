@@ -45,3 +45,5 @@ pub(crate) mod token;
 pub(crate) mod volume;
 mod volume_move;
 pub(crate) mod watch;
+
+pub(crate) use import_compose::find_compose_file;

@@ -44,7 +44,7 @@ pub(super) fn pull(
     // A mirror does not have private images, and must not get their logins.
     let mirror = sources.mirror.filter(|_| secret.is_none());
     let base = Url::parse(&mirror.map_or_else(|| base_url(&reference.registry), str::to_owned))
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| failed(&error).hint("the URL of a mirror begins with https:// or http://"))?;
     let host = if mirror.is_some() { base.authority() } else { &reference.registry };
     let login = login::find(host, secret, sources.cluster)?;
     let options = HttpOptions { redirects: true, connect: PAUSE, separate_connections: true, ..HttpOptions::default() };
@@ -70,6 +70,8 @@ pub(super) fn pull(
         io::ErrorKind::PermissionDenied => failed(&error).hint(format!(
             "check its name; for a private image, use `podman login {host}`, or credentials = secret(…)"
         )),
+        io::ErrorKind::NotFound => failed(&error)
+            .hint("for a file, write archive(\"FILE\"); for an image of your own Podman, \"localhost/NAME\""),
         _ => failed(&error),
     })
 }
@@ -222,7 +224,7 @@ impl Blobs for RegistryClient {
 fn successful(answer: Response) -> io::Result<Response> {
     match answer.status() {
         status if status.is_success() => Ok(answer),
-        StatusCode::NOT_FOUND => Err(io::Error::other("the registry does not have it")),
+        StatusCode::NOT_FOUND => Err(io::Error::new(io::ErrorKind::NotFound, "the registry does not have it")),
         // Many registries say the same about an image that does not exist.
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "the registry refuses it, or does not have it"))

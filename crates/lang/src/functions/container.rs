@@ -142,7 +142,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     let user = call.field("user", |arg| arg.text());
     let publish = call.field_or("publish", BTreeMap::new(), published);
     let host_network = call.field_or("network", false, |arg| arg.choice(&[("own", false), ("host", true)]));
-    let mounts = call.field_or("mounts", Vec::new(), |arg| arg.entries(|_, value| mount(value)));
+    let mounts = call.field_or("mounts", Vec::new(), |arg| arg.entries(mount));
     let tmpfs = call.field_or("tmpfs", Vec::new(), |arg| arg.items(|item| item.text()));
     let devices = call.field_or("devices", Vec::new(), |arg| arg.items(|item| item.text()));
     let init = call.field_or("init", false, |arg| arg.flag());
@@ -185,8 +185,11 @@ fn image(arg: &Arg<'_, '_>) -> Option<(Image, Vec<String>)> {
     })
 }
 
-fn mount(arg: &Arg<'_, '_>) -> Option<ContainerMount> {
+fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
     match arg.value().unpack_str() {
+        Some(path) if path.starts_with('/') && !target.starts_with('/') => {
+            arg.refuse("the path in the container comes first", format!("write {path:?}: {target:?}"))
+        }
         Some(path) if path.starts_with(['/', '.']) => {
             let function = if path.starts_with('/') { "node_path" } else { "folder" };
             arg.refuse("a text here is the name of a volume", format!("write {function}({path:?})"))

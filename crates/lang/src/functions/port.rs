@@ -49,6 +49,11 @@ pub(super) fn port(arg: &Arg<'_, '_>) -> Option<Port> {
     if arg.value().get_type() == "int" {
         return number(arg).map(Port::Fixed);
     }
+    let pair = arg.value().unpack_str().and_then(|text| text.split_once(':'));
+    if let Some((Ok(node), Ok(inner))) = pair.map(|(node, inner)| (node.parse::<u16>(), inner.parse::<u16>())) {
+        let help = format!("write {node} here, and publish = {{\"NAME\": {inner}}} in container()");
+        return arg.refuse("this is only the port on the node", help);
+    }
     if let Some((number, protocol)) = arg.value().unpack_str().and_then(|text| text.split_once('/')) {
         let kind = PROTOCOLS.iter().find(|(name, _)| *name == protocol);
         let number = number.parse().ok().filter(|number| *number > 0);

@@ -25,7 +25,7 @@ use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
 use super::{Driver, DriverHost, DriverOrder, Launch, NotStarted, Task};
 use crate::accounts::Account;
 use crate::data::{Home, ReplicaHome};
-use crate::shim::{ExecError, RunOrder, fail, secrets_of};
+use crate::shim::{ExecError, RunOrder, fail, join_beside_container, secrets_of};
 
 /// The files in a replica's folder that exist as long as Podman may know its container, and secrets for it.
 const CREATED: &str = "container";
@@ -70,13 +70,11 @@ impl Driver for ContainerDriver {
     fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
         let secrets = secrets_of(order)?;
         let container = sandbox::settings(order).map_err(ExecError::Sandbox)?;
-        // Podman needs the agent's privileges, and more memory than the container may have.
-        monitor_main(
-            home,
-            supervisor,
-            || Ok(()),
-            async |monitor| run::run(monitor, order, home, container, secrets).await,
-        )
+        // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
+        let join_groups = || join_beside_container(order);
+        monitor_main(home, supervisor, join_groups, async |monitor| {
+            run::run(monitor, order, home, container, secrets).await
+        })
     }
 
     fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {

@@ -14,6 +14,9 @@ use crate::driver::sandbox::{
 };
 use crate::driver::{DriverHost, DriverOrder, Launch, NotStarted, built_closure};
 
+/// The memory that the monitor, Podman and the network may use besides that of the container.
+const OVERHEAD: Bytes = Bytes::new(128 << 20);
+
 /// The settings of one run of a container.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ContainerOrder {
@@ -79,7 +82,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
         stop: launch.unit.stop.unwrap_or(Stop { signal: root.stop_signal, to: StopTarget::Main }),
         nice: launch.unit.process.nice,
     };
-    sandbox::order(launch, root.closure, Bytes::new(0), &settings)
+    sandbox::order(launch, root.closure, OVERHEAD, &settings)
 }
 
 fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, NotStarted> {
@@ -174,7 +177,10 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
         options.push(match mount {
             ContainerMount::Volume { volume } => bind(&launch.volumes.join(volume.as_str()), target, "rw,nosuid,nodev"),
             ContainerMount::Package { package } => {
-                bind(&package_folder(host, package).map_err(NotStarted::for_good)?, target, "ro")
+                let folder = package_folder(host, package).map_err(NotStarted::for_good)?;
+                let inner = container.mounts.keys().chain(&container.tmpfs).chain(launch.unit.files.keys());
+                check_mount_points(&folder, target, inner)?;
+                bind(&folder, target, "ro")
             }
             ContainerMount::Node { path, writable } => {
                 bind(Path::new(path), target, if *writable { "rw" } else { "ro" })
@@ -190,4 +196,23 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
     options.extend(container.tmpfs.iter().map(|path| format!("--tmpfs={path}:mode=1777")));
     options.extend(container.devices.iter().map(|path| format!("--device={path}")));
     Ok(options)
+}
+
+/// Fails if one of `targets` lies within the read-only `folder` at `outer`, and that has no place for it.
+fn check_mount_points<'a>(
+    folder: &Path,
+    outer: &str,
+    targets: impl Iterator<Item = &'a String>,
+) -> Result<(), NotStarted> {
+    for target in targets {
+        if let Ok(within) = Path::new(target).strip_prefix(outer)
+            && folder.join(within).symlink_metadata().is_err()
+        {
+            let within = within.display();
+            return Err(NotStarted::for_good(format!(
+                "cannot mount {target}: the folder at {outer} is read-only, and has no {within}; create an empty one in it"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -48,7 +48,7 @@ pub(super) async fn run(
     let mut command = container.podman.command();
     network.iter().for_each(|network| network.add_global_options(&mut command));
     command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
-    command.args(["--systemd=false", "--sdnotify=ignore", "--name", &container.name]);
+    command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
     command.arg("--conmon-pidfile").arg(home.root().join(CONMON_PID)).arg("--pidfile").arg(home.root().join(FIRST_PID));
     command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
     command.args(limit_options(order));
@@ -118,7 +118,7 @@ fn reason(line: &str) -> String {
 
 fn limit_options(order: &RunOrder) -> Vec<String> {
     let Some(parent) = path_for_runtime(&order.groups) else { return Vec::new() };
-    // The replica's group has the limit already. But programs such as Java look for it in the container's own group.
+    // The replica's group also has room for Podman, so the container's own group needs the limit.
     let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
     options.push(format!("--memory={}", order.memory.get()));
     options.extend(most_tasks().map(|tasks| format!("--pids-limit={tasks}")));

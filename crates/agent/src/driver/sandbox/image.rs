@@ -1,6 +1,5 @@
 use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::os::unix::fs::symlink;
+use std::io::{self, BufReader, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,12 +8,15 @@ use icefield_spec::{Container, ImageFiles, Revision, StopSignal, StorePath, Unit
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::tool::check_room;
 use super::{Doing as _, Podman, delete, regular_file, run_tool, run_tool_on};
 use crate::driver::exec::expanded;
 use crate::driver::{DriverHost, Launch, NotStarted, not_built};
 
 /// The largest configuration of an image, in bytes.
 const LARGEST_CONFIG: u64 = 4 << 20;
+/// The most bytes in all layers of an image when they are decompressed.
+const LARGEST_IMAGE: u64 = 32 << 30;
 /// The longest time for unpacking an image.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 
@@ -73,11 +75,13 @@ impl NodeImage {
         }
         let layouts = podman.folder.join("layouts");
         delete(&layouts)?;
-        self.write_layout(&layouts.join(&self.name))?;
-        // Podman names the image after the path.
-        let mut pull = podman.command();
-        pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
-        let pulled = run_tool_on(&podman.folder, &mut pull, LOAD_TIMEOUT);
+        let pulled = self.write_layout(&layouts.join(&self.name), &podman.folder).and_then(|id| {
+            let mut pull = podman.command();
+            // Podman 4 names the image after the path. Podman 5 gives it no name.
+            pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
+            run_tool_on(&podman.folder, &mut pull, LOAD_TIMEOUT)?;
+            run_tool(podman.command().args(["tag", &id.hex(), &self.tag()]), Podman::TIMEOUT)
+        });
         delete(&layouts)?;
         if pulled.is_err() {
             // A killed Podman leaves its copies of the layers. The next command deletes the half of a layer in the storage.
@@ -114,39 +118,63 @@ impl NodeImage {
         Ok(config.doing("read the configuration of its image")?.into())
     }
 
-    /// Writes an OCI image layout, whose layers are links to the packages.
-    fn write_layout(&self, folder: &Path) -> io::Result<()> {
+    /// Writes an OCI image layout to `folder`, which is on the disk with `disk`. Returns the id that Podman will give the image.
+    ///
+    /// Podman reads an image with the agent's rights, so it gets only cleaned layers and the settings that it needs.
+    fn write_layout(&self, folder: &Path, disk: &Path) -> io::Result<Hash> {
         let blobs = folder.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
         let describe = |kind: &str, hash: Hash, size: u64| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{}", hash.hex()), "size": size});
         let write = |kind: &str, value: &Value| {
             let text = value.to_string();
             let hash = Hash::of(text.as_bytes());
-            fs::write(blobs.join(hash.hex()), &text).map(|()| describe(kind, hash, text.len() as u64))
+            fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
         };
-        let mut layers = Vec::new();
+        let (mut layers, mut room) = (Vec::new(), LARGEST_IMAGE);
+        let draft = folder.join("layer");
         for layer in &self.layers {
-            let file = File::open(regular_file(layer.clone())?)?;
-            let mut start = Vec::new();
-            (&file).take(4).read_to_end(&mut start)?;
-            let kind = match start[..] {
-                [0x1f, 0x8b, ..] => "layer.v1.tar+gzip",
-                [0x28, 0xb5, 0x2f, 0xfd] => "layer.v1.tar+zstd",
-                _ => "layer.v1.tar",
-            };
-            let hash = Hash::read(start.as_slice().chain(&file))?;
-            delete(&blobs.join(hash.hex()))?;
-            symlink(layer, blobs.join(hash.hex()))?;
-            layers.push(describe(kind, hash, file.metadata()?.len()));
+            let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
+            let to = BufWriter::with_capacity(1 << 20, CarefulFile { file: File::create(&draft)?, disk });
+            icefield_archive::clean_layer(from, to, room)?;
+            let (hash, size) = (Hash::read(File::open(&draft)?)?, fs::metadata(&draft)?.len());
+            fs::rename(&draft, blobs.join(hash.hex()))?;
+            layers.push(describe("layer.v1.tar", hash, size));
+            room = room.saturating_sub(size);
         }
-        // Podman knows an image by the hash of its configuration. With the name in it, nobody can take the place of another
-        // service's image by sending its configuration with other layers.
-        let mut config = self.read_config()?;
-        config["author"] = self.name.clone().into();
-        let manifest = json!({"schemaVersion": 2, "config": write("config.v1+json", &config)?, "layers": layers});
-        let index = json!({"schemaVersion": 2, "manifests": [write("manifest.v1+json", &manifest)?]});
-        fs::write(folder.join("index.json"), index.to_string())?;
-        fs::write(folder.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)
+        let (given, settings) = (self.read_config()?, self.settings()?);
+        // Without `=`, an entry would import variables of Podman's own environment.
+        let env: Vec<&String> = settings.env.iter().flatten().filter(|entry| entry.contains('=')).collect();
+        let config = json!({
+            // Podman knows an image by the hash of this, and two images must not have the same.
+            "author": self.name,
+            "architecture": given["architecture"],
+            "os": "linux",
+            "config": {"Env": env, "User": settings.user, "WorkingDir": settings.working_dir, "Volumes": given["config"]["Volumes"]},
+            "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| &layer["digest"]).collect::<Vec<_>>()},
+        });
+        let (id, config) = write("config.v1+json", &config)?;
+        let (_, manifest) =
+            write("manifest.v1+json", &json!({"schemaVersion": 2, "config": config, "layers": layers}))?;
+        fs::write(folder.join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
+        fs::write(folder.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
+        Ok(id)
+    }
+}
+
+/// A file that stops growing before it has filled the disk with the folder `disk`.
+struct CarefulFile<'a> {
+    file: File,
+    disk: &'a Path,
+}
+
+impl Write for CarefulFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        check_room(self.disk)?;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 

@@ -113,6 +113,8 @@ impl Podman {
             DirBuilder::new().recursive(true).mode(0o711).create(self.memory.join(name))?;
             symlink(self.memory.join(name), storage.join(name))?;
         }
+        // Since version 4.8, Podman has a database of SQLite instead of the folder `libpod`.
+        symlink(self.memory.join("db.sql"), storage.join("db.sql"))?;
         if separates_users {
             // Root of the containers must get in. Podman would open these folders to everybody for that.
             for folder in [&self.folder, &self.memory] {

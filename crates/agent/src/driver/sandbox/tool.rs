@@ -28,19 +28,21 @@ pub(crate) fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()>
 
 /// Runs a program like [`run_tool`], and ends it before it has filled the disk with `folder`.
 pub(crate) fn run_tool_on(folder: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
-    let has_room = || {
-        let disk = rustix::fs::statvfs(folder)?;
-        match disk.f_bavail.saturating_mul(disk.f_frsize) {
-            RESERVE.. => Ok(()),
-            _ => Err(io::Error::other(format!(
-                "the disk with {} is full: less than {} MiB would stay free",
-                folder.display(),
-                RESERVE >> 20
-            ))),
-        }
-    };
-    has_room()?;
-    run(command, limit, has_room)
+    check_room(folder)?;
+    run(command, limit, || check_room(folder))
+}
+
+/// Fails if the disk with `folder` is nearly full.
+pub(super) fn check_room(folder: &Path) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(folder)?;
+    match disk.f_bavail.saturating_mul(disk.f_frsize) {
+        RESERVE.. => Ok(()),
+        _ => Err(io::Error::other(format!(
+            "the disk with {} is full: less than {} MiB would stay free",
+            folder.display(),
+            RESERVE >> 20
+        ))),
+    }
 }
 
 fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {

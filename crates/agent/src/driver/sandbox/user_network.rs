@@ -109,7 +109,10 @@ impl UserNetwork {
         if tap == Tap::Configured {
             command.args(["--configure", "--mtu=65520"]);
         }
-        if !rustix::process::geteuid().is_root() {
+        if rustix::process::geteuid().is_root() {
+            // It reads the packets of strangers, so it gives up root's capabilities and most of the node's files.
+            command.arg("--enable-sandbox");
+        } else {
             command.arg(format!("--userns-path={namespaces}/user"));
         }
         command.arg(format!("{namespaces}/net")).arg("tap0");

@@ -1,0 +1,7 @@
+cluster("shop")
+node("one", cpu = 1, memory = "1GiB")
+service("a", run = container("nginx"), ports = {"http": "8080:80"})
+service("b", run = container("nginx", mounts = {"data": "/data"}), volumes = {"data": volume()})
+service("c", run = container("nginx", publish = {8080: 80}))
+service("d", image = "nginx")
+service("e", run = container("nginx", ports = [80]))
