@@ -69,7 +69,7 @@ impl Node {
             count = replicas.min(count + batch.max(1));
             let declaration = format!(
                 "service({name:?}, replicas = {count}, cpu = \"100m\", memory = \"{memory_mib}MiB\", run = {run}, \
-                 update = rolling(deadline = \"1h\"))\n"
+                 update = rolling(deadline = \"1h\"), restart = restart(max_pause = \"100ms\"))\n"
             );
             self.services.insert(name, declaration);
             let file = self.workspace.path().join("services.star");
@@ -118,8 +118,8 @@ impl ReplicaFiles {
 
     /// Kills the process `pid` and waits for the next run. Returns the times of the decision and of readiness.
     pub(super) fn restart(&self, pid: u32) -> Result<(Duration, Duration), Failure> {
-        // A replica that ends again at once is restarted with a growing backoff.
-        sleep(Duration::from_millis(2_100));
+        // The work of the start before must not count.
+        sleep(Duration::from_millis(500));
         let before = self.decided();
         kill(pid)?;
         wait_for("the replica's next run", Duration::from_millis(20), || {

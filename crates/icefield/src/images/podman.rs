@@ -38,7 +38,7 @@ pub(super) fn build(
         let id = store.scratch()?;
         let id = id.path().join("id");
         let mut command = Command::new("podman");
-        command.args(["build", "--layers", "--iidfile"]).arg(&id);
+        command.args(["--log-level=error", "build", "--layers", "--iidfile"]).arg(&id);
         if architecture(system) != architecture(std::env::consts::ARCH) {
             command.arg(format!("--platform=linux/{}", architecture(system)));
         }

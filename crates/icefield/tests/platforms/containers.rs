@@ -7,8 +7,6 @@ use crate::common::get;
 use crate::guest::Guest;
 use crate::image::Image;
 
-const PACKAGES: [&str; 7] = ["podman", "crun", "netavark", "iptables", "slirp4netns", "uidmap", "catatonit"];
-
 const FILE: &str = r#"
 cluster("shop", lease = "60s")
 node("one", cpu = 2, memory = "256MiB")
@@ -24,7 +22,7 @@ program("hog", "exec busybox awk 'BEGIN { for (text = 1; ; ) text = text text }'
 /// Runs two containers with an agent of this user of the guest.
 fn run_as(user: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path(), &PACKAGES);
+    let image = Image::create(folder.path());
     let mut cluster = Cluster::start();
     let mut guest = Guest::start(&mut cluster.hosts, &image, "one");
     guest.shell("useradd --create-home alice");

@@ -53,7 +53,7 @@ impl Guest {
         // It ends with the thread of its test, even if that is killed.
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         command.args(EMULATOR).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
-            "console=ttyS0 root=/dev/nvme0n1 rootwait rw net.ifnames=0 systemd.hostname={name} \
+            "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 net.ifnames=0 systemd.hostname={name} \
              ip={address}:::255.255.0.0::eth0:off"
         ));
         command.arg("-drive").arg(format!("id=disk,if=none,format=raw,file={}", self.disk.display()));

@@ -1,9 +1,12 @@
-//! The disk from which guests boot: Debian with systemd, a network, the program `icefield`, and a root shell for the tests.
+//! The disk from which guests boot: Debian with systemd, Podman, a network, the program `icefield`, and a root shell for the tests.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::{debian, run};
+
+/// The packages besides the essential ones. All tests have the same, because installing them takes minutes.
+const PACKAGES: &str = "kmod,systemd-sysv,udev,podman,crun,netavark,iptables,slirp4netns,uidmap,catatonit";
 
 /// A disk that was never booted, and its kernel.
 pub(crate) struct Image {
@@ -51,11 +54,11 @@ rm -r root
 "#;
 
 impl Image {
-    /// Creates the image in an empty folder, with these packages of Debian on top.
-    pub(crate) fn create(folder: &Path, packages: &[&str]) -> Self {
+    /// Creates the image in an empty folder.
+    pub(crate) fn create(folder: &Path) -> Self {
         let mut make = Command::new("sh");
         make.args(["-ec", MAKE]).current_dir(folder).env("ICEFIELD", env!("CARGO_BIN_EXE_icefield"));
-        make.env("DEBIAN", debian::installed(&[&["kmod,systemd-sysv,udev"], packages].concat().join(",")));
+        make.env("DEBIAN", debian::installed(PACKAGES));
         run(make.env("KERNEL", debian::extracted("linux-image-cloud-amd64")));
         Self { kernel: folder.join("kernel"), disk: folder.join("disk") }
     }

@@ -112,6 +112,7 @@ async fn await_start(
 fn reason(line: &str) -> String {
     let line = line.trim_start_matches("Error: ");
     let line = line.rsplit_once("unable to start container process: ").map_or(line, |(_, cause)| cause);
+    let line = line.trim_start_matches("error during container init: ");
     let line = line.split_once(": OCI runtime attempted").map_or(line, |(cause, _)| cause);
     format!("cannot start the container: {}", line.trim_start_matches("exec: "))
 }

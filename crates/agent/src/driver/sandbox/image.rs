@@ -77,6 +77,8 @@ impl NodeImage {
         delete(&layouts)?;
         let pulled = self.write_layout(&layouts.join(&self.name), &podman.folder).and_then(|id| {
             let mut pull = podman.command();
+            // A killed Podman leaves its copies of the layers there.
+            pull.env("TMPDIR", &layouts);
             // Podman 4 names the image after the path. Podman 5 gives it no name.
             pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
             run_tool_on(&podman.folder, &mut pull, LOAD_TIMEOUT)?;
@@ -84,9 +86,7 @@ impl NodeImage {
         });
         delete(&layouts)?;
         if pulled.is_err() {
-            // A killed Podman leaves its copies of the layers. The next command deletes the half of a layer in the storage.
-            let copies = fs::read_dir(podman.folder.join("tmp"))?.flatten();
-            copies.map(|entry| entry.path()).try_for_each(|path| delete(&path))?;
+            // The next command deletes the half of a layer that a killed Podman has left in the storage.
             let _ = run_tool(podman.command().args(["image", "prune", "--force"]), Podman::TIMEOUT);
         }
         pulled.doing("unpack its image")?;

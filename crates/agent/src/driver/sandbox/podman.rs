@@ -117,7 +117,7 @@ impl Podman {
         symlink(self.memory.join("db.sql"), storage.join("db.sql"))?;
         if separates_users {
             // Root of the containers must get in. Podman would open these folders to everybody for that.
-            for folder in [&self.folder, &self.memory] {
+            for folder in [&self.folder, &self.folder.join("tmp"), &self.memory] {
                 chown(folder, Some(Self::FIRST_USER), Some(Self::FIRST_USER))?;
             }
         }
