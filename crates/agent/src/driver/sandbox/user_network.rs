@@ -109,10 +109,8 @@ impl UserNetwork {
         if tap == Tap::Configured {
             command.args(["--configure", "--mtu=65520"]);
         }
-        if rustix::process::geteuid().is_root() {
-            // It reads the packets of strangers, so it gives up root's capabilities and most of the node's files.
-            command.arg("--enable-sandbox");
-        } else {
+        // Never add `--enable-sandbox`: as root, version 1.2 then unmounts what is mounted below the node's shared mounts.
+        if !rustix::process::geteuid().is_root() {
             command.arg(format!("--userns-path={namespaces}/user"));
         }
         command.arg(format!("{namespaces}/net")).arg("tap0");
