@@ -169,6 +169,7 @@ one("mighty", container(archive("good.tar"), ["sleep", "1000"], network = "host"
 one("device", container(archive("device.tar"), ["sleep", "1000"]))
 one("escape", container(archive("escape.tar"), ["sleep", "1000"]))
 one("nested", container(archive("good.tar"), ["true"], mounts = {"/site": folder("site")}, tmpfs = ["/site/cache"]))
+one("etc", container(archive("good.tar"), ["true"], mounts = {"/etc": folder("site")}))
 one("garbage", container(archive("garbage.tar"), ["true"]))
 one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
@@ -194,6 +195,7 @@ fn settings_hold_and_broken_containers_leave_the_others_alone_with_podman() {
     node.says("garbage", "cannot unpack its image");
     node.says("escape", "a layer has \"../../escaped\", which leads out of it");
     node.says("nested", "cannot mount /site/cache: the folder at /site is read-only, and has no cache");
+    node.says("etc", "cannot mount /etc as a whole");
     node.says("missing", "\"nope\": executable file not found");
     node.says("empty", "its image names no program");
     let script = "id -u; cat text /run/secrets/key; echo; ulimit -n; touch /cache/a /var/lib/data/a && ls $VOLUME_DATA

@@ -70,6 +70,20 @@ impl TestKernel {
         Self::cached(cache, "linux-image-amd64")
     }
 
+    /// Writes the kernel without compression to the file `to`, as Firecracker needs it. Needs `lz4` or `xz`.
+    ///
+    /// The offsets are those of Linux's boot protocol for x86.
+    pub fn decompress(&self, to: &Path) {
+        let image = fs::read(&self.kernel).expect("cannot read the kernel");
+        let number = |at: usize| image[at..at + 4].iter().rfold(0, |high, byte| (high << 8) | usize::from(*byte));
+        let start = (usize::from(image[0x1f1]) + 1) * 512 + number(0x248);
+        // The last four bytes are the size after decompression.
+        let payload = &image[start..start + number(0x24c) - 4];
+        let program = if payload.starts_with(b"\xfd7zXZ") { "xz" } else { "lz4" };
+        fs::write(to.with_extension("packed"), payload).expect("cannot write the kernel");
+        shell(Path::new("."), &format!("{program} -dc < {:?} > {to:?}", to.with_extension("packed")));
+    }
+
     fn cached(cache: &Path, package: &str) -> Self {
         fs::create_dir_all(cache).expect("cannot create the cache of kernels");
         let cache = cache.canonicalize().expect("cannot find the cache of kernels");

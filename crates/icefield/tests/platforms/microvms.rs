@@ -1,4 +1,4 @@
-//! Replicas in virtual machines of their own. QEMU emulates them, and a stand-in that runs QEMU plays Firecracker.
+//! Replicas in virtual machines of their own. QEMU emulates them. Without Firecracker and KVM, a stand-in runs QEMU in its place.
 
 use std::fs;
 use std::path::Path;
@@ -69,15 +69,23 @@ fn a_kernel_with_a_root_in_qemu_conforms() {
 #[ignore = "needs virtual machines: ./test platforms"]
 fn a_kernel_with_a_root_in_firecracker_conforms() {
     let mut node = node(53);
-    // The users of services may not be able to reach the target folder.
-    let stand_in = node.cluster.environment.write("bin/firecracker", "");
-    let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
-    crate::run(Command::new("install").arg(built).arg(&stand_in));
-    let path = format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap());
-    node.cluster.environment.set("PATH", path);
+    let environment = &mut node.cluster.environment;
+    TestKernel::cloud(cache()).decompress(&environment.path("vmlinux"));
+    let has_firecracker = Command::new("firecracker").arg("--version").output().is_ok();
+    if has_firecracker && fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
+        environment.set("ICEFIELD_NO_KVM", "0");
+        // Firecracker has no power to cut, and ends when its guest restarts.
+        write_busybox_root(&environment.path("root"), &INIT.replace("poweroff", "reboot"));
+    } else {
+        // The users of services may not be able to reach the target folder.
+        let stand_in = environment.write("bin/firecracker", "");
+        let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
+        crate::run(Command::new("install").arg(built).arg(&stand_in));
+        environment.set("PATH", format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap()));
+    }
     node.open_tun();
     node.join(&[]);
-    let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = folder(\"root\"), vmm = \"firecracker\")";
+    let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = folder(\"root\"), vmm = \"firecracker\")";
     conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
 }
 

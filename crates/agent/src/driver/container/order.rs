@@ -175,6 +175,12 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
     }
     for (target, mount) in &container.mounts {
         options.push(match mount {
+            // Podman reads `passwd` and `group` there as the agent's user, and follows links to files and devices of the node.
+            ContainerMount::Volume { .. } | ContainerMount::Package { .. }
+                if host.separates_users && Path::new(target) == Path::new("/etc") =>
+            {
+                return Err(NotStarted::for_good("cannot mount /etc as a whole; mount a folder in it, or use files"));
+            }
             ContainerMount::Volume { volume } => bind(&launch.volumes.join(volume.as_str()), target, "rw,nosuid,nodev"),
             ContainerMount::Package { package } => {
                 let folder = package_folder(host, package).map_err(NotStarted::for_good)?;
