@@ -6,17 +6,18 @@ use std::io::{self, BufRead, Read, Write};
 use tar::{Archive, Builder, EntryType, Header};
 
 use crate::entry::{EntryReader, Item};
+use crate::exact::records;
 use crate::extract::Limited;
 
 /// The most files in a layer.
 const MOST_FILES: usize = 2_000_000;
 /// The most bytes in the PAX records of one file.
-const LARGEST_RECORDS: u64 = 1 << 20;
+const LARGEST_RECORDS: u64 = 256 << 10;
 /// The PAX record with a file's capabilities. Other extended attributes could steer the overlay file system.
 const CAPABILITIES: &str = "SCHILY.xattr.security.capability";
 
 /// The PAX records of one file, by key.
-type Records = BTreeMap<String, Vec<u8>>;
+type RecordsByKey = BTreeMap<String, Vec<u8>>;
 
 /// Copies a layer without its devices and named pipes, which a container engine may open outside of the container. The layer may
 /// be compressed with gzip or Zstandard, and the copy is not.
@@ -34,7 +35,7 @@ pub fn clean_layer(mut from: impl BufRead, to: impl Write, most: u64) -> io::Res
     let mut archive = Archive::new(Limited::new(decompressed, most));
     let mut entries = EntryReader::new(&mut archive)?;
     let mut copy = Builder::new(to);
-    let mut records = Records::new();
+    let mut records = RecordsByKey::new();
     for _ in 0..MOST_FILES {
         let Some(mut item) = entries.next()? else { return copy.into_inner()?.flush() };
         match item.content.header().entry_type() {
@@ -47,7 +48,7 @@ pub fn clean_layer(mut from: impl BufRead, to: impl Write, most: u64) -> io::Res
     Err(io::Error::other(format!("a layer has more than {MOST_FILES} files")))
 }
 
-fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records: Records) -> io::Result<()> {
+fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records: RecordsByKey) -> io::Result<()> {
     let Item { path, link, mut content } = item;
     let path = records.remove("path").unwrap_or(path);
     let link = records.remove("linkpath").unwrap_or(link);
@@ -96,26 +97,13 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     if content.limit() == 0 { Ok(()) } else { Err(refuse("is cut off")) }
 }
 
-/// Reads records of the form `LENGTH KEY=VALUE\n`. The library's parser fails on values that contain a line break.
-fn read_records(content: impl Read) -> io::Result<Records> {
+fn read_records(content: impl Read) -> io::Result<RecordsByKey> {
     let mut text = Vec::new();
-    content.take(LARGEST_RECORDS).read_to_end(&mut text)?;
-    let mut rest = &text[..];
-    let mut records = Records::new();
-    while !rest.is_empty() {
-        let (key, value) = split_record(&mut rest).ok_or_else(|| io::Error::other("a layer has a damaged header"))?;
-        records.insert(String::from_utf8_lossy(key).into_owned(), value.to_vec());
+    if content.take(LARGEST_RECORDS + 1).read_to_end(&mut text)? as u64 > LARGEST_RECORDS {
+        return Err(io::Error::other("a layer has a header that is too long"));
     }
-    Ok(records)
-}
-
-/// Removes the first record from `rest`, and returns its key and value.
-fn split_record<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let space = rest.iter().position(|byte| *byte == b' ')?;
-    let record = rest.split_off(..str::from_utf8(&rest[..space]).ok()?.parse().ok()?)?;
-    let pair = record.get(space + 1..)?.strip_suffix(b"\n")?;
-    let equals = pair.iter().position(|byte| *byte == b'=')?;
-    Some((&pair[..equals], &pair[equals + 1..]))
+    let records = records::parse(&text).into_iter();
+    Ok(records.map(|(key, value)| (String::from_utf8_lossy(&key).into_owned(), value)).collect())
 }
 
 #[cfg(test)]
@@ -190,7 +178,7 @@ mod tests {
             (file(&[("path", b"../b")], "a"), "leads out"),
             (entry(&[("linkpath", b"../b")], "a", EntryType::Link, b""), "leads out"),
             (file(&[("GNU.sparse.major", b"1")], "a"), "sparse"),
-            (entry(&[], "a", EntryType::XHeader, b"0 a=b\n"), "damaged"),
+            (file(&[("comment", &vec![b'a'; 300 << 10])], "a"), "too long"),
             (large[..2_000].to_vec(), "cut off"),
             (zstd::encode_all(&large[..], 1).unwrap(), "more than 1 MiB"),
         ] {

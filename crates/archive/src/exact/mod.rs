@@ -5,7 +5,7 @@
 mod attributes;
 mod checksum;
 mod pack;
-mod records;
+pub(crate) mod records;
 #[cfg(test)]
 mod tests;
 mod unpack;

@@ -6,7 +6,7 @@ use tar::{EntryType, Header};
 pub(super) const BLOCK: usize = 512;
 
 /// The records of an entry: the keys with their values.
-pub(super) type Records = Vec<(Vec<u8>, Vec<u8>)>;
+pub(crate) type Records = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Returns the records in the headers of an entry.
 pub(super) fn read(mut headers: &[u8]) -> Records {
@@ -28,7 +28,7 @@ pub(super) fn read(mut headers: &[u8]) -> Records {
 }
 
 /// Returns the records in `content` up to the first one that is invalid.
-fn parse(mut content: &[u8]) -> Records {
+pub(crate) fn parse(mut content: &[u8]) -> Records {
     let mut records = Records::new();
     let mut next = || {
         let space = content.iter().position(|byte| *byte == b' ')?;
