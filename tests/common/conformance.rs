@@ -40,7 +40,7 @@ if var("run", default = "yes") in ["yes", "idle"]:
 if var("run", default = "yes") == "failing":
     program("crash", "sleep 1; exit 3", restart = restart(pause = "1h", max_pause = "1h"))
     program("hog", HOG, restart = restart(pause = "1h", max_pause = "1h"))
-    program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, health = tcp(port = "port", grace = "1s"),
+    program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, health = tcp(port = "port", grace = "1s", timeout = "40s"),
         restart = restart(pause = "1h", max_pause = "1h"))
 "#;
 

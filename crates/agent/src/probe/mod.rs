@@ -67,7 +67,7 @@ async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFai
             let target = Target::new(incarnation, port).await?;
             let connection = timeout(limit, target.connect()).await.map_err(too_late)??;
             match &replica.order.sandbox {
-                Some(sandbox) if sandbox.forwards_ports => target.check_forwarded(&connection).await,
+                Some(sandbox) if sandbox.forwards_ports => target.check_forwarded(&connection, limit).await,
                 _ => Ok(()),
             }
         }

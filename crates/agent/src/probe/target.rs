@@ -1,5 +1,6 @@
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use icefield_spec::Name;
 use tokio::net::{TcpStream, lookup_host};
@@ -42,10 +43,11 @@ impl Target {
     }
 
     /// Checks a connection that a forwarder has accepted. That closes it again if nothing listens behind it.
-    pub(super) async fn check_forwarded(&self, connection: &TcpStream) -> Result<(), CheckFailure> {
-        /// The time that a forwarder may take to be refused.
-        const REFUSAL: std::time::Duration = std::time::Duration::from_millis(200);
-        match tokio::time::timeout(REFUSAL, connection.peek(&mut [0])).await {
+    ///
+    /// A busy guest refuses late, so this waits for a quarter of the check's time `limit`, and at least for 200 ms.
+    pub(super) async fn check_forwarded(&self, connection: &TcpStream, limit: Duration) -> Result<(), CheckFailure> {
+        let patience = (limit / 4).max(Duration::from_millis(200));
+        match tokio::time::timeout(patience, connection.peek(&mut [0])).await {
             Ok(Ok(0) | Err(_)) => Err(CheckFailure::Connect {
                 target: self.clone(),
                 source: std::io::ErrorKind::ConnectionRefused.into(),
