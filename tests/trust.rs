@@ -246,7 +246,7 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let url = cluster.url("s1");
     let token = cluster.token(&["join-token", "create", "--node", "n9"]).parse().unwrap();
     let folder = IdentityFolder::new(cluster.data("n9"));
-    run(join(&folder, std::slice::from_ref(&url), &token, Identity::Node(name("n9")))).unwrap();
+    run(join(&folder, std::slice::from_ref(&url), &token, Identity::Node(name("n9")).into())).unwrap();
     let plan = format!("{url}/v1/nodes/n9/secrets");
     assert_eq!(get_as(&cluster.data("n9"), &plan).0, 200);
     let listed = cluster.environment.ok(["node", "list"]);

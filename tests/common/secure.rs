@@ -127,7 +127,8 @@ impl SecureCluster {
         command
     }
 
-    fn spawn(&mut self, name: &str, arguments: Vec<OsString>) {
+    /// Starts `icefield` with any arguments, as the process `name`.
+    pub(crate) fn spawn(&mut self, name: &str, arguments: Vec<OsString>) {
         self.spawn_in(name, arguments, &BTreeMap::new());
     }
 

@@ -1,7 +1,7 @@
 use std::fmt;
 
 use icefield_pki::{Bundle, Chain, Identity, Revocations, SigningRequest};
-use icefield_spec::Revision;
+use icefield_spec::{MachineFacts, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +13,12 @@ pub struct EnrolRequest {
     pub token: String,
     /// The signing request, which proves that the machine has its key. The same request again gets the same answer.
     pub request: SigningRequest,
-    /// The identity that the machine asks for.
-    pub identity: Identity,
+    /// The identity that the machine asks for. With a pool's token it may be absent: the machine gets the next free name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+    /// The machine's report about itself. It becomes labels if the machine belongs to a pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub facts: Option<MachineFacts>,
 }
 
 impl fmt::Debug for EnrolRequest {

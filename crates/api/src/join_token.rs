@@ -37,8 +37,20 @@ pub struct JoinTokenRequest {
     /// The only machine name that it is valid for, if it is limited to one. It may then replace a machine that has this name.
     #[serde(default)]
     pub name: Option<Name>,
+    /// The pool that it is for, if several machines may join with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolLimit>,
     /// The time for which it is valid.
     pub valid: Millis,
+}
+
+/// The pool that a join token is for, and the number of machines that may join with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PoolLimit {
+    /// The pool's name.
+    pub name: Name,
+    /// The number of machines.
+    pub limit: u32,
 }
 
 /// A join token, as the cluster knows it.
@@ -56,6 +68,19 @@ pub struct JoinTokenStatus {
     pub by: String,
     /// The machine that has joined with it.
     pub used_by: Option<Identity>,
+    /// The pool that it is for, if several machines may join with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolLimit>,
+    /// The number of machines that have joined with it.
+    #[serde(default)]
+    pub joined: u32,
+}
+
+impl JoinTokenStatus {
+    /// Returns true if all machines have joined that the token allows.
+    pub fn is_spent(&self) -> bool {
+        self.used_by.is_some() || self.pool.as_ref().is_some_and(|pool| self.joined >= pool.limit)
+    }
 }
 
 /// The join tokens: the valid ones, and some that have been used or have expired.

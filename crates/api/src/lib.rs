@@ -74,7 +74,7 @@ pub use idempotency::IdempotencyKey;
 pub use job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunAnswer, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,
 };
-pub use join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens};
+pub use join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
 pub use line::Line;
 pub use local::{admit_local, is_local_url};
 pub use log_entry::{LogEntry, TIMED_LOG};

@@ -247,6 +247,12 @@ pub struct NodeStatus {
     pub labels: BTreeMap<String, String>,
     /// The address at which its replicas are reached.
     pub address: Option<String>,
+    /// True if a machine has a certificate for this name, so that no other one can join under it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub enrolled: bool,
+    /// The time when its agent was started, by the node's own clock, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started: Option<Timestamp>,
     /// The processor time that replicas may reserve on it in total.
     pub cpu: Cpu,
     /// The processor time that its replicas reserve.

@@ -17,6 +17,7 @@ mod files;
 mod leader_kill;
 mod logs;
 mod machine;
+mod machines;
 mod nix_evals;
 mod node_kill;
 mod placement;
@@ -27,6 +28,7 @@ mod replica_kill;
 mod roadef;
 mod rollout;
 mod scale;
+mod secured;
 mod server_group;
 mod sim;
 mod stall;
@@ -244,6 +246,9 @@ enum Figure {
     },
     #[command(flatten)]
     Drivers(drivers::DriverFigure),
+    /// One pool of many machines: goals one evaluation for its image, 1,000 seeds written and 1,000 boots answered each
+    /// second on one core, and 2 s from an agent's first start to a ready node
+    Machines(machines::MachinesArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise
     Abuse {
@@ -337,10 +342,15 @@ fn run(bench: &Bench) -> Result<(), Failure> {
                 print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), folder).await?)
             }
             Figure::Drivers(figure) => drivers::run(common, figure),
+            Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             Figure::Abuse { requests, seed } => {
                 let abuse = abuse::measure(common, *requests, *seed).await?;
                 print(common, &abuse)?;
-                if abuse.met { Ok(()) } else { Err("the servers did not withstand the attacks".into()) }
+                if abuse.met {
+                    Ok(())
+                } else {
+                    Err(format!("the servers did not withstand the attacks: see {}", abuse.missed.join(", ")).into())
+                }
             }
             Figure::Placement(arguments) => match arguments.shape {
                 Some(shape) => print(common, &placement::measure_shape(arguments, shape)?),

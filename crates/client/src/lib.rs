@@ -18,7 +18,7 @@ pub use body::read_body;
 pub use client::{Client, ClientError, LogLine, LogLines, LogRequest, LogStream, Session, SessionError};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
-    AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList, SurveyResult,
-    join, write_secret,
+    Applicant, AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList,
+    SurveyResult, join, write_secret,
 };
 pub use untrusted::send_untrusted;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use clap::Args;
 use console::Term;
 use icefield_nix::{
-    Build, BuildCache, Builder, Built, Event, Nix, NixConfig, NixError, Target, fill_in, is_needed, targets,
+    Build, BuildCache, Builder, Built, Event, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed, targets,
 };
 use icefield_spec::{Millis, Spec};
 
@@ -43,17 +43,17 @@ pub(crate) struct BuildArguments {
     builder: Vec<String>,
     /// Copy the results to this store, from which the nodes fetch them (https://…, file://…, ssh-ng://…)
     #[arg(long, env = "ICEFIELD_CACHE", value_name = "URL")]
-    cache: Option<String>,
+    pub(crate) cache: Option<String>,
     /// Sign the results with the secret key in this file (`nix key generate-secret` makes one)
     #[arg(long, env = "ICEFIELD_CACHE_KEY", value_name = "FILE")]
-    key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// Let Nix expressions read everything that you can read, including the environment, and not only the file's folder; use it
     /// only for files that you trust
     #[arg(long)]
     impure: bool,
     /// The longest time that one build may take
     #[arg(long, value_name = "TIME", default_value = "1h")]
-    build_timeout: Millis,
+    pub(crate) build_timeout: Millis,
     /// Show the full output of Nix and of the builds
     #[arg(long)]
     pub(crate) logs: bool,
@@ -203,6 +203,23 @@ impl BuildArguments {
         if !is_needed(spec, scope.bases) {
             return Ok(Builds { watched, ..Builds::default() });
         }
+        let mut builds =
+            self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix)).map_err(|mut failure| {
+                failure.watched.extend(watched.iter().cloned());
+                failure
+            })?;
+        fill_in(spec, &builds.built);
+        watched.append(&mut builds.watched);
+        Ok(Builds { watched, ..builds })
+    }
+
+    /// Builds the targets that `choose` returns, signs the results, and copies them to the cache.
+    pub(crate) fn with_nix(
+        &self,
+        scope: &Scope<'_>,
+        listener: &dyn BuildListener,
+        choose: impl FnOnce(&icefield_nix::Scope, &Nix) -> Result<Targets, NixError>,
+    ) -> Result<Builds, BuildFailure> {
         let nix = Nix::find(self.nix.config())?;
         let wanted = icefield_nix::Scope {
             folder: scope.folder.to_path_buf(),
@@ -215,7 +232,7 @@ impl BuildArguments {
         if !self.impure {
             refuse_private_folder(scope.folder)?;
         }
-        let wanted = targets(spec, &wanted, &nix)?;
+        let wanted = choose(&wanted, &nix)?;
         let cache = BuildCache::new(home()?.join("nix"));
         let builder = Builder {
             nix: &nix,
@@ -241,8 +258,7 @@ impl BuildArguments {
                     .hint("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust"),
                 (false, false) => error,
             };
-            watched.extend(wanted.watched);
-            return Err(BuildFailure { error, watched });
+            return Err(BuildFailure { error, watched: wanted.watched.into_iter().collect() });
         }
         let paths: Vec<_> = built.iter().map(|built| built.path.clone()).collect();
         if let Some(key) = &self.key {
@@ -251,9 +267,7 @@ impl BuildArguments {
         if let Some(cache) = &self.cache {
             nix.copy_to(&paths, cache)?;
         }
-        fill_in(spec, &built);
-        watched.extend(wanted.watched);
-        Ok(Builds { built, known, watched })
+        Ok(Builds { built, known, watched: wanted.watched.into_iter().collect() })
     }
 }
 

@@ -11,7 +11,22 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
         "Change a cluster",
         &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build"],
     ),
-    ("Set up machines", &["node", "join-token", "agent", "server", "member", "cache", "compile"]),
+    (
+        "Set up machines",
+        &[
+            "node",
+            "machine",
+            "image",
+            "install",
+            "upgrade",
+            "join-token",
+            "agent",
+            "server",
+            "member",
+            "cache",
+            "compile",
+        ],
+    ),
     ("Administer a cluster", &["token", "security", "audit", "backup", "restore", "recover", "ca"]),
 ];
 

@@ -29,6 +29,7 @@ mod output;
 mod own_files;
 mod packages;
 mod paint;
+mod pool_image;
 mod progress;
 mod render;
 mod saved_plan;

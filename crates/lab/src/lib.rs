@@ -30,3 +30,6 @@ pub use images::{TestImage, TestRegistry};
 pub use machine::{Machine, Program};
 pub use ports::{reserve_port, reserve_port_of};
 pub use script::write_script;
+
+/// A stand-in for NixOS that builds images, for `nixpkgs =` of a base.
+pub const NIXOS_WITH_IMAGES: &str = include_str!("nixos_with_images.nix");

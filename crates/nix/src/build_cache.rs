@@ -68,6 +68,12 @@ impl BuildCache {
     pub(crate) fn write(&self, target: &Target) -> Result<PathBuf, NixError> {
         let folder = self.folder.join("work").join(target.key.short());
         write_files(&folder, &target.files)?;
+        if let Some(program) = &target.program {
+            let copy = folder.join("icefield");
+            // The copy of a failed build may be read-only, like its original.
+            let _ = fs::remove_file(&copy);
+            fs::copy(program, copy).map_err(NixError::file("copy", program))?;
+        }
         Ok(folder)
     }
 

@@ -9,7 +9,7 @@ use icefield_spec::{AttributePath, Base, Microvm, Name, NixModule, NixSource, Vm
 
 use crate::reference::Reference;
 use crate::scope::Scope;
-use crate::{Nix, NixError, unit};
+use crate::{ImageOrder, Nix, NixError, unit};
 
 /// The text of each file by its path within the folder. Nix builds `build.nix`.
 pub(crate) type Files = BTreeMap<String, String>;
@@ -113,10 +113,7 @@ impl Writer<'_> {
         system: &str,
         base: &Base,
     ) -> Result<Files, NixError> {
-        let emitted = icefield_emit::base_files(cluster, name, base);
-        let emitted =
-            emitted.map_err(|error| NixError::Declared { what: what.to_owned(), reason: error.to_string() })?;
-        let files: Files = emitted.into_iter().map(|file| (file.path, file.text)).collect();
+        let files = base_files(cluster, name, what, base)?;
         let mut out = head(what, system);
         let modules = format!("modules = [ ./bases/{name}.nix ];");
         let _ = match base.configuration() {
@@ -135,6 +132,33 @@ impl Writer<'_> {
                 write!(out, "icefield.system {{\n  evalConfig = {eval_config};\n  {modules}\n}}\n")
             }
         };
+        Ok(self.finished(files, out))
+    }
+
+    /// Returns the files for the image of a pool. The file `icefield` must be added to them: the program.
+    pub(crate) fn image(&mut self, cluster: &Name, what: &str, order: &ImageOrder<'_>) -> Result<Files, NixError> {
+        let (name, base) = order.base;
+        let mut files = base_files(cluster, name, what, base)?;
+        files.insert("image.nix".into(), include_str!("image.nix").into());
+        let modules = format!("modules = [ ./bases/{name}.nix ./image.nix ];");
+        let nixos = match base.configuration() {
+            Some((flake, configuration)) => {
+                let flake = self.flake(what, flake)?;
+                let (what, flake, configuration) = (nix_string(what), self.outputs(&flake), nix_string(configuration));
+                format!(
+                    "icefield.extended {{ what = {what}; flake = {flake}; configuration = {configuration}; {modules} }}"
+                )
+            }
+            None => format!("{} {{ inherit system; {modules} }}", self.eval_config(base.nixpkgs.as_deref())?),
+        };
+        let mut out = head(what, order.system);
+        let _ = write!(
+            out,
+            "icefield.image {{\n  name = {};\n  nixos = {nixos};\n  variant = {};\n  disk = {};\n}}\n",
+            nix_string(&format!("image-{}", order.name)),
+            nix_string(order.variant),
+            order.disk.map_or_else(|| "null".into(), nix_string),
+        );
         Ok(self.finished(files, out))
     }
 
@@ -258,6 +282,12 @@ impl Writer<'_> {
         self.locked.insert(url.to_owned(), locked.clone());
         Ok(locked)
     }
+}
+
+fn base_files(cluster: &Name, name: &Name, what: &str, base: &Base) -> Result<Files, NixError> {
+    let emitted = icefield_emit::base_files(cluster, name, base);
+    let emitted = emitted.map_err(|error| NixError::Declared { what: what.to_owned(), reason: error.to_string() })?;
+    Ok(emitted.into_iter().map(|file| (file.path, file.text)).collect())
 }
 
 fn head(what: &str, system: &str) -> String {

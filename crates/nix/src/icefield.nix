@@ -118,9 +118,44 @@ in
   system =
     { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.toplevel;
 
+  # The image of a pool: a folder with `kernel`, `initrd` and `cmdline`, and with the file `disk` unless it boots by network.
+  image =
+    {
+      name,
+      nixos,
+      variant,
+      disk,
+    }:
+    let
+      inherit (nixos.config.system) build;
+      image = pick "this NixOS, which must be 25.05 or newer," [ "images" variant ] build;
+      inherit (image.passthru) config filePath;
+      inherit (config.system.boot.loader) kernelFile initrdFile;
+      ramdisk = if disk == null then config.system.build.netbootRamdisk else config.system.build.initialRamdisk;
+    in
+    nixos.pkgs.runCommand name { } ''
+      mkdir $out
+      ${if disk == null then "" else "ln -s ${image}/${filePath} $out/${disk}"}
+      ln -s ${config.system.build.kernel}/${kernelFile} $out/kernel
+      ln -s ${ramdisk}/${initrdFile} $out/initrd
+      cp ${
+        nixos.pkgs.writeText "cmdline" "init=${config.system.build.toplevel}/init ${toString config.boot.kernelParams}"
+      } $out/cmdline
+    '';
+
   # The files that a virtual machine boots from; see guest.nix.
   guest =
     { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.icefieldGuest;
+
+  # A configuration of a flake, with modules added to it.
+  extended =
+    {
+      what,
+      flake,
+      configuration,
+      modules,
+    }:
+    (pick what [ "nixosConfigurations" configuration ] flake).extendModules { inherit modules; };
 
   # The whole system of a configuration of a flake, with modules added to it.
   configured =

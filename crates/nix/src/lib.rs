@@ -33,4 +33,4 @@ pub use error::NixError;
 pub use nix::{Nix, NixConfig};
 pub use scope::Scope;
 pub use store::Sources;
-pub use target::{Kind, Target, Targets, fill_in, is_needed, targets};
+pub use target::{ImageOrder, Kind, Target, Targets, fill_in, image_target, is_needed, targets};

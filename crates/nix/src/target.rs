@@ -1,5 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use icefield_spec::{Base, Image, Machine, Name, NixSource, Revision, Run, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,8 @@ pub enum Kind {
     Service,
     /// A job.
     Job,
+    /// The image of a pool.
+    Image,
 }
 
 impl Kind {
@@ -30,6 +32,7 @@ impl Kind {
             Self::Base => "base",
             Self::Service => "service",
             Self::Job => "job",
+            Self::Image => "image",
         }
     }
 }
@@ -50,6 +53,8 @@ pub struct Target {
     /// The path of the link that protects the result from garbage collection, relative to the folder of all links.
     pub(crate) root: String,
     pub(crate) files: Files,
+    /// The program that is copied beside the files, as `icefield`.
+    pub(crate) program: Option<PathBuf>,
     /// The access rights of its expressions.
     pub(crate) evaluation: Evaluation,
 }
@@ -78,7 +83,7 @@ pub struct Targets {
 pub fn is_needed(spec: &Spec, bases: bool) -> bool {
     let systems = systems(machines(spec));
     let lacks = |unit: &Unit| missing(unit, &systems).next().is_some();
-    bases && !spec.bases.is_empty()
+    bases && spec.bases.values().any(|base| base.root.is_none())
         || spec.services.values().any(|service| lacks(&service.unit))
         || spec.jobs.values().any(|job| lacks(&job.unit))
 }
@@ -89,29 +94,72 @@ pub fn is_needed(spec: &Spec, bases: bool) -> bool {
 /// # Errors
 /// Fails if a remote flake cannot be found, or if something cannot be written as a Nix expression.
 pub fn targets(spec: &Spec, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
-    let mut locked = BTreeMap::new();
-    let mut all = Targets::default();
-    let project = Revision::of(&(scope.folder.to_string_lossy(), &nix.config().store)).short();
-    let mut collector = Collector {
-        writer: Writer { scope, nix, locked: &mut locked, flakes: Vec::new() },
-        nix_version: nix.version_text(),
-        project: &project,
-        all: &mut all,
-    };
-    if scope.bases {
-        for (name, base) in &spec.bases {
+    collect(scope, nix, |collector| {
+        for (name, base) in spec.bases.iter().filter(|(_, base)| scope.bases && base.root.is_none()) {
             for system in systems(machines(spec).filter(|machine| machine.base.as_ref() == Some(name))) {
                 collector.base(&spec.cluster, name, base, &system)?;
             }
         }
-    }
-    let systems = systems(machines(spec));
-    for (name, service) in &spec.services {
-        collector.unit(Kind::Service, name, &service.unit, &systems)?;
-    }
-    for (name, job) in &spec.jobs {
-        collector.unit(Kind::Job, name, &job.unit, &systems)?;
-    }
+        let systems = systems(machines(spec));
+        for (name, service) in &spec.services {
+            collector.unit(Kind::Service, name, &service.unit, &systems)?;
+        }
+        for (name, job) in &spec.jobs {
+            collector.unit(Kind::Job, name, &job.unit, &systems)?;
+        }
+        Ok(())
+    })
+}
+
+/// The NixOS image of a pool that is to be built.
+#[derive(Debug, Clone, Copy)]
+pub struct ImageOrder<'a> {
+    /// The image's name, made of the pool and the format: `web-qcow2`.
+    pub name: &'a ServiceName,
+    /// The pool's base, with its name.
+    pub base: (&'a Name, &'a Base),
+    /// The Nix system type of the pool.
+    pub system: &'a str,
+    /// The attribute of `system.build.images`.
+    pub variant: &'a str,
+    /// The name of the disk's file in the result; `None` for machines that boot by network.
+    pub disk: Option<&'a str>,
+    /// The program `icefield` for the machines, and the hash of its content.
+    pub program: (&'a Path, &'a str),
+}
+
+/// Returns the one target of a pool's image, however many machines the pool has.
+///
+/// # Errors
+/// As [`targets`].
+pub fn image_target(cluster: &Name, order: &ImageOrder<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
+    collect(scope, nix, |collector| {
+        let what = title(Kind::Image, order.name.as_str(), order.system);
+        let (program, hash) = order.program;
+        let mut files = collector.writer.image(cluster, &what, order)?;
+        // The files are part of the target's key, and so is the program this way.
+        files.insert("icefield.hash".into(), hash.into());
+        let inputs = collector.base_inputs(&what, order.base.1)?;
+        collector.add(Kind::Image, order.name, order.system, files, inputs);
+        collector.all.targets.iter_mut().for_each(|target| target.program = Some(program.to_owned()));
+        Ok(())
+    })
+}
+
+fn collect(
+    scope: &Scope,
+    nix: &Nix,
+    add: impl FnOnce(&mut Collector<'_, '_>) -> Result<(), NixError>,
+) -> Result<Targets, NixError> {
+    let mut locked = BTreeMap::new();
+    let mut all = Targets::default();
+    let project = Revision::of(&(scope.folder.to_string_lossy(), &nix.config().store)).short();
+    add(&mut Collector {
+        writer: Writer { scope, nix, locked: &mut locked, flakes: Vec::new() },
+        nix_version: nix.version_text(),
+        project: &project,
+        all: &mut all,
+    })?;
     Ok(all)
 }
 
@@ -129,6 +177,7 @@ pub fn fill_in(spec: &mut Spec, built: &[Built]) {
                 }
                 None
             }
+            Kind::Image => None,
             Kind::Service => spec.services.get_mut(&result.name).map(|service| &mut service.unit),
             Kind::Job => spec.jobs.get_mut(&result.name).map(|job| &mut job.unit),
         };
@@ -149,15 +198,20 @@ impl Collector<'_, '_> {
     fn base(&mut self, cluster: &Name, name: &Name, base: &Base, system: &str) -> Result<(), NixError> {
         let what = title(Kind::Base, name.as_str(), system);
         let files = self.writer.base(cluster, name, &what, system, base)?;
+        let inputs = self.base_inputs(&what, base)?;
+        self.add(Kind::Base, &name.into(), system, files, inputs);
+        Ok(())
+    }
+
+    fn base_inputs(&self, what: &str, base: &Base) -> Result<Inputs, NixError> {
         let mut inputs = Inputs::default();
         // A configuration in a flake brings its own nixpkgs.
         let source = base.configuration().map(|(flake, _)| flake).or(base.nixpkgs.as_deref());
         self.nixpkgs(source, &mut inputs);
         for module in &base.modules {
-            self.text(&what, &module.text, &mut inputs)?;
+            self.text(what, &module.text, &mut inputs)?;
         }
-        self.add(Kind::Base, &name.into(), system, files, inputs);
-        Ok(())
+        Ok(inputs)
     }
 
     fn unit(
@@ -265,6 +319,7 @@ impl Collector<'_, '_> {
             uncacheable: inputs.uncacheable,
             root: format!("{}/{}-{}-{system}", self.project, kind.name(), name.file_name()),
             files,
+            program: None,
             evaluation,
         });
     }

@@ -99,6 +99,7 @@ pub use request::SigningRequest;
 pub use revocations::Revocations;
 pub use rustls;
 pub use tls::{
-    ExpectedPeer, client_config, client_config_with, explain, joining_config, server_config, untrusting_config,
+    ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, server_config,
+    untrusting_config,
 };
 pub use token::{InvalidToken, Join, JoinToken, LocalToken, Token, TokenHash, TokenId, TokenKind, User, UserToken};

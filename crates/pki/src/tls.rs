@@ -12,7 +12,7 @@ use rustls::{CertificateError, Error, OtherError, SupportedProtocolVersion};
 
 pub use client::{ExpectedPeer, client_config, client_config_with};
 pub use explain::explain;
-pub use joining::joining_config;
+pub use joining::{clockless_config, joining_config};
 pub use server::server_config;
 
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];

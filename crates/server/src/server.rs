@@ -201,6 +201,7 @@ impl Server {
             http: http.clone(),
             throttle: Default::default(),
             renewal_limits: RateLimits::new(App::RENEWALS).into(),
+            joining_names: Default::default(),
             secret_reads: Default::default(),
             request_clock: Default::default(),
             search_lock,

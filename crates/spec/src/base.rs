@@ -28,6 +28,10 @@ pub struct Base {
     /// `nixosConfigurations.web` of the flake beside the declaration. The flake brings its own nixpkgs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flake: Option<String>,
+    /// The root file system of another Linux that images are made of, instead of NixOS: a tar archive or a folder, relative
+    /// to the folder of the declaration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
     /// The store path of the NixOS system that `icefield build` built from this base, and that the nodes switch to. If
     /// it is absent, the nodes keep their current system.
     #[serde(skip_serializing_if = "Option::is_none")]

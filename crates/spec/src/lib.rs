@@ -25,6 +25,7 @@ mod image;
 mod job;
 mod log_sink;
 mod machine;
+mod machine_facts;
 mod microvm;
 mod name;
 mod nix;
@@ -84,6 +85,7 @@ pub use image::{Dockerfile, Image, ImageFiles, ImageReference, InvalidImage, Sto
 pub use job::Job;
 pub use log_sink::{HttpEndpoint, LogSink, SinkTarget, SyslogProtocol};
 pub use machine::{FleetNode, IMPLIED_LABELS, Machine, Node, Pool};
+pub use machine_facts::MachineFacts;
 pub use microvm::{Microvm, VmSettings, Vmm};
 pub use name::{InvalidName, Name};
 pub use nix::{Closures, NixFile, NixSource, NixText};

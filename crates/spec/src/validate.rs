@@ -32,6 +32,7 @@ mod unit;
 mod updates;
 mod volumes;
 
+pub(crate) use self::syntax::is_label;
 use declared::Declared;
 pub use trial::Trial;
 

@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 
 use super::AT_ONCE;
 use super::customer::{RequestStats, repeat};
-use super::secured::Secured;
 use crate::random::Random;
+use crate::secured::Secured;
 use crate::{Common, Failure};
 
 /// The reactions of a server with TLS.

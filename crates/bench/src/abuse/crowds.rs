@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::customer::{ClientTask, RequestStats, repeat};
-use super::secured::Secured;
+use crate::secured::Secured;
 use crate::{Common, Failure};
 
 /// The reactions of a server and an agent.

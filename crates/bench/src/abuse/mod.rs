@@ -5,7 +5,6 @@ mod attacker;
 mod certificates;
 mod crowds;
 mod customer;
-mod secured;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,6 +51,8 @@ pub(crate) struct Abuse {
     crowds: Crowds,
     /// True if all goals are met.
     pub(crate) met: bool,
+    /// The fields that miss their goals.
+    pub(crate) missed: Vec<&'static str>,
     machine: Machine,
 }
 
@@ -70,11 +71,11 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
     let mut families: BTreeMap<&'static str, BTreeMap<String, usize>> = BTreeMap::new();
     let first = requests / 10;
     attack_all(&group, &mut random, first, &mut families).await?;
-    let before = settled(&group).await?;
+    let before = memory(&group).await?;
     attack_all(&group, &mut random, requests - first, &mut families).await?;
     let seconds = began.elapsed().as_secs_f64();
     let clients: BTreeMap<&'static str, RequestStats> = customers.end().await?.into_iter().collect();
-    let after = settled(&group).await?;
+    let after = settled(&group, &before).await?;
     let crashes = group.ended();
     drop(group);
     let certificates = certificates::measure(common, requests / 10, &mut random).await?;
@@ -85,8 +86,15 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
         *outcomes.entry(outcome.clone()).or_default() += count;
     }
     let server_errors = outcomes.iter().filter(|(outcome, _)| outcome.starts_with('5')).map(|(_, count)| count).sum();
-    let flat = before.iter().zip(&after).all(|(before, after)| after - before <= MORE_MIB);
-    let served = clients.values().all(|stats| stats.failed == 0);
+    let goals = [
+        ("server_errors", server_errors == 0),
+        ("crashes", crashes == 0),
+        ("memory_after_mib", growth(&before, &after) <= MORE_MIB),
+        ("clients", clients.values().all(|stats| stats.failed == 0)),
+        ("certificates", certificates.met(MORE_MIB)),
+        ("crowds", crowds.met()),
+    ];
+    let missed: Vec<&str> = goals.into_iter().filter(|(_, is_met)| !is_met).map(|(name, _)| name).collect();
     Ok(Abuse {
         name: "abuse",
         seed,
@@ -100,7 +108,8 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
         memory_after_mib: after,
         memory_bound_mib: MORE_MIB,
         clients,
-        met: server_errors == 0 && crashes == 0 && flat && served && certificates.met(MORE_MIB) && crowds.met(),
+        met: missed.is_empty(),
+        missed,
         certificates,
         crowds,
         machine: Machine::this(),
@@ -139,8 +148,27 @@ async fn attack_all(
     Ok(())
 }
 
-/// Returns the memory of each server in MiB, a second after the last request, when it has freed its buffers.
-async fn settled(group: &ServerGroup) -> Result<Vec<f64>, Failure> {
+/// Returns the memory of each server in MiB once it is near that of `before` again, or after half a minute.
+///
+/// The leader computes on further threads, each with a heap of its own. Their memory returns to the system only when they end,
+/// after ten idle seconds, and their number depends on how busy the machine is. Only what stays after that is growth.
+async fn settled(group: &ServerGroup, before: &[f64]) -> Result<Vec<f64>, Failure> {
+    let began = Instant::now();
+    loop {
+        let now = memory(group).await?;
+        if growth(before, &now) <= MORE_MIB / 2.0 || began.elapsed() > Duration::from_secs(30) {
+            return Ok(now);
+        }
+    }
+}
+
+/// Returns the largest growth of a server's memory, in MiB.
+fn growth(before: &[f64], after: &[f64]) -> f64 {
+    before.iter().zip(after).map(|(before, after)| after - before).fold(0.0, f64::max)
+}
+
+/// Returns the memory of each server in MiB, after a second in which it frees its buffers.
+async fn memory(group: &ServerGroup) -> Result<Vec<f64>, Failure> {
     tokio::time::sleep(Duration::from_secs(1)).await;
     Ok(group.resident_kib()?.into_iter().map(|kib| kib as f64 / 1024.0).collect())
 }

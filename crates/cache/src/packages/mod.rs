@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 pub use self::receive::ReceiveError;
+pub(crate) use self::unpack::unpack;
 pub use self::unpacked::UnpackedPackages;
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;

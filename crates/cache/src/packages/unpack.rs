@@ -20,7 +20,7 @@ const READABLE: u32 = 0o444;
 ///
 /// # Errors
 /// The NAR is not valid or not that of a folder, or a file cannot be written. The folder then has a part of the files.
-pub(super) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
+pub(crate) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
     let mut unpacker = Unpacker { at: to.to_owned(), depth: 0, entries: 0, file: None };
     let mut parser = Parser::default();
     let mut piece = vec![0; PIECE];

@@ -1,6 +1,7 @@
 //! Copies paths of a store into a cache, together with everything that they need.
 
 mod destination;
+mod foreign;
 mod pack;
 
 use std::collections::{HashMap, HashSet};

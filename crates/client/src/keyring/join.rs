@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use icefield_api::{EnrolAnswer, EnrolRequest};
 use icefield_pki::{Credential, Identity, JoinToken, KeyPair, PkiError, SigningRequest, joining_config};
+use icefield_spec::MachineFacts;
 
 use super::{IdentityError, IdentityFolder, KeyringContent, write_secret};
 use crate::{Client, ClientError, Http, HttpOptions};
@@ -43,7 +44,22 @@ pub enum JoinError {
     Unpinned,
 }
 
-/// Joins a cluster with a token, as `identity`, and stores the new certificate in `folder`.
+/// The statements of a machine that joins about itself.
+#[derive(Debug, Clone)]
+pub struct Applicant {
+    /// The identity that it asks for; `None` for the next free name of its token's pool.
+    pub identity: Option<Identity>,
+    /// Its properties.
+    pub facts: Option<MachineFacts>,
+}
+
+impl From<Identity> for Applicant {
+    fn from(identity: Identity) -> Self {
+        Self { identity: Some(identity), facts: None }
+    }
+}
+
+/// Joins a cluster with a token, and stores the new certificate in `folder`.
 ///
 /// The key and the request are stored before they are sent. If the answer is lost, the same request gets it again,
 /// although the token has been used.
@@ -54,11 +70,13 @@ pub async fn join(
     folder: &IdentityFolder,
     servers: &[String],
     token: &JoinToken,
-    identity: Identity,
+    Applicant { identity, facts }: Applicant,
 ) -> Result<KeyringContent, JoinError> {
     // A damaged identity must not keep the machine from joining.
     let former = folder.load().ok().flatten().and_then(|content| content.credential);
-    if let Some(found) = former.as_ref().map(Credential::identity).filter(|found| **found != identity) {
+    if let Some(identity) = identity.clone()
+        && let Some(found) = former.as_ref().map(Credential::identity).filter(|found| **found != identity)
+    {
         let path = folder.path.clone();
         let found = found.clone();
         return Err(JoinError::Foreign { path, found, identity });
@@ -69,7 +87,7 @@ pub async fn join(
         None => begin(&path)?,
     };
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
-    let request = EnrolRequest { token: token.reveal(), request, identity };
+    let request = EnrolRequest { token: token.reveal(), request, identity, facts };
     let answer = Client::over(http, servers.to_vec()).enrol(&request).await;
     let refused = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
     let EnrolAnswer { chain, bundle, .. } = answer.map_err(refused)?;

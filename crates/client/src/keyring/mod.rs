@@ -17,7 +17,7 @@ use icefield_pki::{
 };
 
 pub use self::folder::{IdentityError, IdentityFolder, write_secret};
-pub use self::join::{JoinError, join};
+pub use self::join::{Applicant, JoinError, join};
 pub use self::keeper::Keeper;
 pub(crate) use self::survey::without_removed;
 pub use self::survey_result::{AskServers, ServerList, SurveyResult};

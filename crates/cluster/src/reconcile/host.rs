@@ -22,6 +22,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     if let Some(ports) = record.capacity.ports {
         host.ports = ports;
     }
+    host.labels = state.labels(node);
     host.drivers = Some(record.drivers.iter().cloned().collect());
     host.acceptance = acceptance(state, &node.name, record);
     Some(host)

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Acceptance, Change, Engine, Host, Solution};
-use icefield_spec::{FleetNode, Name, PortRange, ReplicaIndex, ServiceName, Spec};
+use icefield_spec::{FleetNode, MachineFacts, Name, PortRange, ReplicaIndex, ServiceName, Spec};
 
 use super::demands::Demands;
 use super::desired_replicas::{DesiredReplicas, nodes_of};
@@ -40,6 +40,7 @@ struct NodeInputs {
     ports: Option<PortRange>,
     drivers: Vec<String>,
     foreign_ports: BTreeSet<u16>,
+    reported: Option<MachineFacts>,
 }
 
 /// The facts that a service's demands were made from, besides its declaration and the placement.
@@ -67,7 +68,14 @@ impl NodeInputs {
             acceptance => acceptance,
         };
         let foreign_ports = planner.foreign_ports.get(node).cloned().unwrap_or_default();
-        Some(Self { acceptance, ports: record.capacity.ports, drivers: record.drivers.clone(), foreign_ports })
+        let reported = state.facts(node).cloned();
+        Some(Self {
+            acceptance,
+            ports: record.capacity.ports,
+            drivers: record.drivers.clone(),
+            foreign_ports,
+            reported,
+        })
     }
 }
 

@@ -100,7 +100,9 @@ pub use service_record::ServiceRecord;
 pub use shortlist::Shortlist;
 pub use ties::Ties;
 pub use troubles::{TroubleStep, Troubles};
-pub use trust::{Enrolment, JoinRecord, JoinTokenUse, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY};
+pub use trust::{
+    Enrolment, JoinRecord, JoinTokenUse, POOLED, PoolGrant, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY,
+};
 pub use volume_step::{MOVABLE, VolumeStep};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -52,7 +52,7 @@ impl ClosureDistribution {
                 continue;
             }
             let observed = seen.node(node.as_str());
-            let labels = state.spec.as_deref().and_then(|spec| Some(spec.fleet_node(node.as_str())?.labels()));
+            let labels = state.spec.as_deref().and_then(|spec| Some(state.labels(&spec.fleet_node(node.as_str())?)));
             let zone = labels.and_then(|labels| labels.get(ZONE).cloned()).unwrap_or_default();
             let candidate = Candidate {
                 lacks: !observed.is_some_and(|observed| has(state, observed, hash)),

@@ -22,6 +22,7 @@ pub(super) fn nodes(state: &State, seen: &Observations) -> Vec<NodeStatus> {
     }
     for name in state.unseen_nodes() {
         let node = nodes.entry(name.clone()).or_insert_with(|| unseen_node(name));
+        node.enrolled = true;
         node.message = Some("has a certificate, and its agent has not been heard of yet".into());
     }
     nodes.into_values().collect()
@@ -43,6 +44,8 @@ pub fn unseen_node(name: &Name) -> NodeStatus {
         state: NodeState::Joining,
         labels: BTreeMap::from([("node".to_owned(), name.to_string())]),
         address: None,
+        enrolled: false,
+        started: None,
         cpu: Cpu::default(),
         cpu_used: Cpu::default(),
         memory: Bytes::default(),
@@ -70,7 +73,7 @@ fn declared_node(state: &State, seen: &Observations, declared: &FleetNode<'_>) -
     };
     let node = NodeStatus {
         state: progress,
-        labels: declared.labels(),
+        labels: state.labels(declared),
         address: declared.address.map(str::to_owned),
         cpu: declared.machine.cpu,
         memory: declared.machine.memory,
@@ -107,7 +110,9 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
     }
     node.cpu_used = Cpu::from_millis(cpu);
     node.memory_used = Bytes::new(memory);
+    node.enrolled = state.is_enrolled(&node.name);
     if let Some(record) = record {
+        node.started = Some(record.started);
         node.address = Some(record.address.clone());
         node.generation = record.generation;
     }

@@ -346,7 +346,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             arguments.node
         )));
     };
-    let content = icefield_client::join(&folder, &servers, &token, own).await.map_err(|error| match error {
+    let content = icefield_client::join(&folder, &servers, &token, own.into()).await.map_err(|error| match error {
         JoinError::Refused { source, .. } => CommandError::from(*source),
         other => failed(&other),
     })?;

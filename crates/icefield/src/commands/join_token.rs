@@ -1,5 +1,6 @@
 use clap::{Args, Subcommand};
-use icefield_api::{JoinRole, JoinTokenRequest};
+use icefield_api::{JoinRole, JoinTokenRequest, PoolLimit};
+use icefield_client::Client;
 use icefield_pki::{JoinToken, TokenId};
 use icefield_spec::{Millis, Name};
 
@@ -9,7 +10,7 @@ use crate::{connect, output, render};
 
 /// Makes, lists or revokes tokens for machines that join
 ///
-/// Each token is valid for one machine and a short time. It names the cluster's authority, so that a machine cannot be lured
+/// Each token is valid for a short time, and for one machine or a number of a pool's. It names the cluster's authority, so that a machine cannot be lured
 /// into another cluster.
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {
@@ -27,6 +28,12 @@ enum JoinTokenCommand {
         /// For the node of this name only; the machine that has the name now is replaced
         #[arg(long, value_name = "NAME")]
         node: Option<Name>,
+        /// For the machines of this pool: each gets the next free name
+        #[arg(long, value_name = "POOL", conflicts_with_all = ["node", "as_server"], requires = "limit")]
+        pool: Option<Name>,
+        /// The number of machines that may join the pool with it
+        #[arg(long, value_name = "N", requires = "pool", value_parser = clap::value_parser!(u32).range(1..))]
+        limit: Option<u32>,
         /// The time for which the token is valid: seven days at most
         #[arg(long, value_name = "TIME", default_value = "1h")]
         valid: Millis,
@@ -47,17 +54,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         match &arguments.command {
-            JoinTokenCommand::Create { as_server, node, valid } => {
-                let authority = client.trust().await?.signer;
-                let token = JoinToken::generate(authority);
-                let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
-                let role = if *as_server { JoinRole::Server } else { JoinRole::Node };
-                let id = token.id();
-                let hash = token.hash();
-                let name = node.clone();
-                let valid = *valid;
-                client.create_join_token(&JoinTokenRequest { id, hash, role, name, valid }).await?;
-                output::line(&token.reveal())?;
+            JoinTokenCommand::Create { as_server, node, pool, limit, valid } => {
+                let holder = match (node.clone(), pool.clone().zip(*limit)) {
+                    _ if *as_server => TokenHolder::Server,
+                    (_, Some((name, limit))) => TokenHolder::Pool(PoolLimit { name, limit }),
+                    (node, None) => TokenHolder::Node(node),
+                };
+                output::line(&create(&client, holder, *valid).await?.reveal())?;
             }
             JoinTokenCommand::List { json } => {
                 let tokens = client.join_tokens().await?;
@@ -74,4 +77,28 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
         }
         Ok(0)
     })
+}
+
+/// The machines that a join token is for.
+#[derive(Debug, Clone)]
+pub(crate) enum TokenHolder {
+    /// One server.
+    Server,
+    /// One node: any new one, or the one of this name, which replaces the machine that has it.
+    Node(Option<Name>),
+    /// Several nodes of a pool.
+    Pool(PoolLimit),
+}
+
+/// Makes a join token, and registers it with the cluster.
+pub(crate) async fn create(client: &Client, holder: TokenHolder, valid: Millis) -> Result<JoinToken, CommandError> {
+    let token = JoinToken::generate(client.trust().await?.signer);
+    let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+    let (role, name, pool) = match holder {
+        TokenHolder::Server => (JoinRole::Server, None, None),
+        TokenHolder::Node(name) => (JoinRole::Node, name, None),
+        TokenHolder::Pool(pool) => (JoinRole::Node, None, Some(pool)),
+    };
+    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, valid }).await?;
+    Ok(token)
 }

@@ -45,7 +45,13 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
         Some(known) if text.trim().is_empty() => known.token,
         _ => text,
     };
-    let token = connect::read_token(&text)?;
+    log_in(urls, &text)?;
+    Ok(0)
+}
+
+/// Checks a token with the cluster at `urls`, keeps it for later commands, and says so.
+pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError> {
+    let token = connect::read_token(token)?;
     let client: Client = connect::pinned(urls.clone(), &token);
     let (trust, servers) = connect::runtime()?.block_on(async {
         let trust = client.trust().await?;
@@ -63,8 +69,7 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     let count = all.len();
     LoginFile::new(all, trust, token.reveal()).save()?;
     let servers = crate::render::count(count as u64, "server");
-    output::line(&format!("logged in; {} holds the token and the URLs of {servers}", LoginFile::path()?.display()))?;
-    Ok(0)
+    output::line(&format!("logged in; {} holds the token and the URLs of {servers}", LoginFile::path()?.display()))
 }
 
 /// Asks a person for the token, and does not show what is typed.

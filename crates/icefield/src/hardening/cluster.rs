@@ -53,7 +53,7 @@ fn tokens_end(tokens: &[UserTokenStatus]) -> Finding {
 }
 
 fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
-    let lies_about = |token: &&JoinTokenStatus| token.used_by.is_none() && token.expires > now + DAY;
+    let lies_about = |token: &&JoinTokenStatus| !token.is_spent() && token.expires > now + DAY;
     let line = |token: &JoinTokenStatus| {
         let role = token.role;
         let joins_as = token.name.as_ref().map_or_else(|| format!("any {role}"), |name| format!("the {role} {name}"));
@@ -198,6 +198,8 @@ mod tests {
                 expires: NOW + DAY * 3,
                 by: String::new(),
                 used_by: None,
+                pool: None,
+                joined: 0,
             }],
             spec: Some(spec),
             audit: vec![done("backup", NOW - DAY * 9)],

@@ -42,11 +42,15 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
 pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
     let mut table = Table::new(["ID", "FOR", "ENDS", "MADE BY", "USED BY"]);
     for token in tokens {
-        let role = match &token.name {
-            Some(name) => format!("{} {name}", token.role),
-            None => format!("any {}", token.role),
+        let role = match (&token.name, &token.pool) {
+            (Some(name), _) => format!("{} {name}", token.role),
+            (None, Some(pool)) => format!("pool {}", pool.name),
+            (None, None) => format!("any {}", token.role),
         };
-        let used = token.used_by.as_ref().map_or(String::new(), ToString::to_string);
+        let used = match &token.pool {
+            Some(pool) => format!("{} of {}", token.joined, pool.limit),
+            None => token.used_by.as_ref().map_or(String::new(), ToString::to_string),
+        };
         table.row([token.id.to_string(), role, time(token.expires, TIME), token.by.clone(), used]);
     }
     table.render()

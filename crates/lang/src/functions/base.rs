@@ -32,6 +32,12 @@ pub(crate) static BASE: Function = Function {
                 "A NixOS configuration in a flake to start from, written as for `nixos-rebuild --flake`; `icefield import` writes these.",
             ),
             optional(
+                "root",
+                "\"debian.tar\"",
+                "None",
+                "The root file system of another Linux to make images of, instead of NixOS: a tar archive or a folder. Such a base has no other settings.",
+            ),
+            optional(
                 "system",
                 "\"/nix/store/s5zyn9lmv8cd1ag8hsh3iqfd6vjxfk2q-nixos-system\"",
                 "None",
@@ -73,6 +79,7 @@ pub(crate) static BASE: Function = Function {
             modules: call.field_or("modules", Vec::new(), |arg| arg.items(nix_module)),
             nixpkgs: call.field("nixpkgs", |arg| arg.text()),
             flake: call.field("flake", |arg| arg.text()),
+            root: call.field("root", |arg| arg.text()),
             system: call.field("system", |arg| {
                 StorePath::new(&arg.text()?).map_err(|error| arg.refuse::<()>(error.to_string(), None)).ok()
             }),

@@ -1,5 +1,7 @@
 use std::sync::Arc;
+use std::time::Duration;
 
+use icefield_spec::Timestamp;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -8,17 +10,25 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 
 use super::client::config;
 use super::{provider, refused};
-use crate::{ExpectedPeer, Fingerprint};
+use crate::{Chain, ExpectedPeer, Fingerprint};
 
 /// Returns the configuration of a client that has nothing but a token. It trusts only the authority with this
 /// fingerprint, whose certificate the server sends along with its own.
 pub fn joining_config(authority: Fingerprint) -> ClientConfig {
-    config(Arc::new(PinVerifier { pinned: authority, provider: provider() }), None)
+    config(Arc::new(PinVerifier { pinned: authority, earliest: None, provider: provider() }), None)
+}
+
+/// Returns the same configuration as [`joining_config`], for a machine whose clock cannot be trusted. The server's certificate must
+/// be valid at some time from `earliest` on. It is only for asking the time: nothing secret may be sent with it.
+pub fn clockless_config(authority: Fingerprint, earliest: Timestamp) -> ClientConfig {
+    config(Arc::new(PinVerifier { pinned: authority, earliest: Some(earliest), provider: provider() }), None)
 }
 
 #[derive(Debug)]
 struct PinVerifier {
     pinned: Fingerprint,
+    /// A time that is known to have passed; `None` if the clock is trusted.
+    earliest: Option<Timestamp>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -44,6 +54,13 @@ impl ServerCertVerifier for PinVerifier {
             .iter()
             .find(|one| Fingerprint::of(one) == self.pinned)
             .ok_or_else(|| refused(PinMismatch { pinned: self.pinned }))?;
+        let now = match self.earliest {
+            Some(earliest) => {
+                let starts = Chain::of_peer(&[leaf.clone(), authority.clone()]).map_err(refused)?.starts();
+                UnixTime::since_unix_epoch(Duration::from_millis(starts.max(earliest).millis()))
+            }
+            None => now,
+        };
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), self.provider.clone())

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, watch};
 use super::admission::Admission;
 use super::compute_limit::ComputeLimit;
 use super::failure::Failure;
+use super::joining_names::JoiningNames;
 use super::lineups::Lineups;
 use super::parse_memory::ParseMemory;
 use super::request_clock::RequestClock;
@@ -54,6 +55,8 @@ pub(crate) struct App {
     pub(crate) throttle: std::sync::Mutex<RefusalThrottle>,
     /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
     pub(crate) renewal_limits: std::sync::Mutex<RateLimits<Identity>>,
+    /// The names of pools that machines are joining under.
+    pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.
     pub(crate) secret_reads: std::sync::Mutex<SecretReads>,
     /// Gives requests their dates.
@@ -90,6 +93,17 @@ impl App {
     /// before.
     pub(crate) async fn state(&self) -> Result<Arc<State>, Failure> {
         Ok(self.group.current_state().await?)
+    }
+
+    /// Returns true if every server knows the commands of this version. A silent server counts only if the state has recorded that.
+    pub(crate) async fn all_know(&self, commands: u32) -> bool {
+        self.group.state().await.commands >= commands
+            || self
+                .group
+                .ask_all()
+                .await
+                .iter()
+                .all(|(_, server)| server.as_ref().is_some_and(|server| server.commands >= commands))
     }
 
     /// Returns an HTTP client for the agent of a node. It accepts no other machine at the agent's address.

@@ -6,9 +6,9 @@ use icefield_api::{EnrolAnswer, EnrolRequest, ErrorCode, RenewAnswer, RenewReque
 use icefield_cluster::Command;
 use icefield_cluster::State as Agreed;
 use icefield_cluster::access::Credentials;
-use icefield_cluster::state::{Author, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep};
+use icefield_cluster::state::{Author, JoinRecord, POOLED, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep};
 use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
-use icefield_spec::{Revision, Timestamp};
+use icefield_spec::{MachineFacts, Revision, Timestamp};
 use icefield_vault::VaultError;
 
 use super::app::{App, settle};
@@ -23,29 +23,67 @@ pub(crate) async fn enrol(
     sender: Sender,
     body: JsonBody<EnrolRequest>,
 ) -> Result<Json<EnrolAnswer>, Failure> {
-    let EnrolRequest { token, request, identity } = body.parse().await?;
+    let EnrolRequest { token, request, identity, facts } = body.parse().await?;
     let token: JoinToken =
         token.parse().map_err(|error| Failure::new(ErrorCode::Unauthenticated, format!("{error}")))?;
     let hash = Revision::of(&request);
     let now = app.clock.now();
     let state = app.state().await?;
     let record = state.trust.joining(&token, hash, now).map_err(Refusal::from)?;
-    if record.used.is_none() {
+    if facts.as_ref().and_then(|facts| facts.zone.as_deref()).is_some_and(|zone| !MachineFacts::is_zone(zone)) {
+        return Err(Failure::invalid("the machine's zone cannot be the value of a label"));
+    }
+    if !record.has_served(hash) {
+        let (identity, _reserved) = match (identity, &record.pool) {
+            (Some(identity), _) => (identity, None),
+            (None, Some(grant)) => {
+                let reserved = app.joining_names.reserve(&app.group, &grant.pool.name).await.map_err(Refusal::from)?;
+                (Identity::Node(reserved.name().clone()), Some(reserved))
+            }
+            (None, None) => {
+                return Err(Failure::invalid("this join token is for no pool, so the machine needs a name"));
+            }
+        };
         record.allows(&identity).map_err(Refusal::from)?;
         let chain = issue(&app, &state, &request, &identity, (now, state.trust.first_start(&identity)))?;
-        let step = TrustStep::Enrol { token: token.id(), request: hash, chain };
+        // Servers of earlier versions would drop the facts, and so have another state.
+        let facts = if facts.is_some() && app.all_know(POOLED).await { facts } else { None };
+        let step = TrustStep::Enrol { token: token.id(), request: hash, chain, facts };
         let author =
             Author { who: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };
         let command = Command::Trust { at: now, step };
         settle(app.group.try_propose(&Proposal { command, request: None, author: Some(author) }).await?)?;
     }
-    // The answer has the certificate in the state, because another request of the same machine may have come first.
+    // The answer follows the state, because another request of the same machine may have come first.
     let state = app.group.state().await;
-    let used = state.trust.join_tokens.get(&token.id()).and_then(|record| record.used.as_ref());
-    let chain = used.map(|used| used.chain.clone()).ok_or(Refusal::from(TrustRefusal::JoinTokenRevoked))?;
+    let chain = match state.trust.join_tokens.get(&token.id()) {
+        Some(JoinRecord { used: Some(used), .. }) => used.chain.clone(),
+        Some(JoinRecord { pool: Some(grant), .. }) if let Some(name) = grant.joined.get(&hash) => {
+            first_certificate(&app, &state, &request, Identity::Node(name.clone()))?
+        }
+        _ => return Err(Refusal::from(TrustRefusal::JoinTokenRevoked).into()),
+    };
     let answer =
         EnrolAnswer { schema: SCHEMA, identity: chain.identity().clone(), chain, bundle: bundle(&state.trust)? };
     Ok(Json(answer))
+}
+
+/// Issues the first certificate of an enrolled machine again, with the same times. The state does not keep those of a pool's
+/// thousands of machines.
+fn first_certificate(
+    app: &App,
+    state: &Agreed,
+    request: &SigningRequest,
+    identity: Identity,
+) -> Result<Chain, Failure> {
+    let Some(enrolment) = state.trust.enrolled.get(&identity) else {
+        return Err(Refusal::from(TrustRefusal::NotEnrolled(identity)).into());
+    };
+    let chain = issue(app, state, request, &identity, (Timestamp::EPOCH, enrolment.starts))?;
+    match enrolment.recognises(Some(chain.key())) {
+        true => Ok(chain),
+        false => Err(Refusal::from(TrustRefusal::Replaced(identity)).into()),
+    }
 }
 
 /// Issues a machine's next certificate, and records what the machine reports about its current one.

@@ -35,6 +35,7 @@ mod guard;
 mod handler;
 mod headers;
 mod jobs;
+mod joining_names;
 mod limits;
 mod lineups;
 mod long_request;

@@ -184,6 +184,13 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
             return Err(Failure::new(ErrorCode::Conflict, message));
         }
     }
+    if let Some((name, _)) = spec.bases.iter().find(|(_, base)| base.root.is_some())
+        && !app.all_know(icefield_cluster::state::POOLED).await
+    {
+        let message =
+            format!("a server is silent, or runs an earlier version that cannot read the root of base {name}");
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    }
     /// The version of the commands in which specs can have leases.
     const LEASES: u32 = 3;
     if spec.lease.is_none() || app.group.state().await.commands >= LEASES {

@@ -4,13 +4,13 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    AdminTokenRequest, AuditEntry, AuditLog, AuthorityStatus, CaStatus, Done, ErrorCode, JoinTokenRequest,
+    AdminTokenRequest, AuditEntry, AuditLog, AuthorityStatus, CaStatus, Done, ErrorCode, JoinRole, JoinTokenRequest,
     JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, TrustAnswer, UserTokenRequest, UserTokenRotation,
     UserTokens, Validity,
 };
 use icefield_cluster::Command;
 use icefield_cluster::State as Agreed;
-use icefield_cluster::state::{JoinRecord, Secret, TrustStep, UserRecord};
+use icefield_cluster::state::{JoinRecord, POOLED, PoolGrant, Refusal, Secret, TrustRefusal, TrustStep, UserRecord};
 use icefield_pki::{Authority, TokenId};
 use icefield_spec::Millis;
 use icefield_vault::AuthorityRecord;
@@ -83,7 +83,19 @@ pub(crate) async fn create_join_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<JoinTokenRequest>,
 ) -> Result<Json<JoinTokens>, Failure> {
-    let JoinTokenRequest { id, hash, role, name, valid } = body.parse().await?;
+    let JoinTokenRequest { id, hash, role, name, pool, valid } = body.parse().await?;
+    if let Some(pool) = &pool {
+        if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
+            return Err(Failure::invalid("a pool's token is for at least one node, and for none by name"));
+        }
+        if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
+            return Err(Refusal::from(TrustRefusal::NoPool(pool.name.clone())).into());
+        }
+        if !app.all_know(POOLED).await {
+            let message = "a server is silent, or runs an earlier version that knows no tokens for pools; see `icefield member list`";
+            return Err(Failure::new(ErrorCode::Conflict, message));
+        }
+    }
     let expires = app.clock.now() + valid;
     let record = JoinRecord {
         hash,
@@ -92,6 +104,7 @@ pub(crate) async fn create_join_token(
         expires,
         by: write.author().map_or_else(String::new, |author| author.who),
         used: None,
+        pool: pool.map(|pool| PoolGrant { pool, joined: Default::default() }),
     };
     change_trust(&app, &write, TrustStep::CreateJoinToken { id, record }).await?;
     Ok(Json(all_join_tokens(&*app.group.state().await)))
@@ -236,6 +249,8 @@ fn all_join_tokens(state: &Agreed) -> JoinTokens {
         expires: record.expires,
         by: record.by.clone(),
         used_by: record.used.as_ref().map(|used| used.chain.identity().clone()),
+        pool: record.pool.as_ref().map(|grant| grant.pool.clone()),
+        joined: record.pool.as_ref().map_or(record.used.is_some().into(), |grant| grant.joined.len() as u32),
     };
     JoinTokens { schema: SCHEMA, tokens: state.trust.join_tokens.iter().map(status).collect() }
 }

@@ -77,7 +77,7 @@ pub(crate) async fn prepare(
         Begin::Form(_) => found()?,
         Begin::Join { servers, .. } => {
             let token = token.ok_or(SecurityError::NoToken)?;
-            (join(&folder, servers, &token, Identity::Server(name)).await?, None)
+            (join(&folder, servers, &token, Identity::Server(name).into()).await?, None)
         }
         Begin::Resume => return Err(SecurityError::NoIdentity(data.to_owned())),
     };

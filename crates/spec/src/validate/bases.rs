@@ -3,6 +3,16 @@ use crate::{AttributePath, Base, Name, Probe, Strategy, TimeSync, Update};
 
 impl Check<'_> {
     pub(super) fn base(&mut self, name: &Name, base: &Base) {
+        if let Some(root) = &base.root {
+            let at = format!("bases.{name}.root");
+            if root.is_empty() || root.contains('\0') {
+                self.report(&at, "this is not the path of an archive or a folder");
+            }
+            if *base != (Base { root: base.root.clone(), ..Base::default() }) {
+                self.report(&at, "a base with a root is not NixOS, so its other settings would have no effect").help =
+                    Some("install and configure what you need in the root file system itself".into());
+            }
+        }
         if let Some(TimeSync::Ntp { servers }) = &base.time
             && servers.is_empty()
         {

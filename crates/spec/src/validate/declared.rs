@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::resources::is_resource;
-use crate::{Amount, IMPLIED_LABELS, ServiceIndex, Spec};
+use crate::{Amount, IMPLIED_LABELS, MachineFacts, ServiceIndex, Spec};
 
 /// Properties of the declared nodes and services that other declarations refer to.
 #[derive(Default)]
@@ -34,6 +34,10 @@ impl<'a> Declared<'a> {
                     declared.keep_from.insert((name.as_str(), service.as_str(), other.label.as_str()));
                 }
             }
+        }
+        // The machines of such a pool boot from its image, and report these labels when they join.
+        if spec.pools.values().any(|pool| pool.machine.base.is_some()) {
+            declared.labels.extend(MachineFacts::LABELS);
         }
         for (.., machine) in spec.machines() {
             declared.labels.extend(machine.labels.keys().map(String::as_str));

@@ -87,7 +87,7 @@ impl<'a> BaseView<'a> {
                 _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
                 _ => NodeProgress::Old,
             };
-            let zone = node.labels().get(ZONE).cloned().unwrap_or_default();
+            let zone = state.labels(&node).get(ZONE).cloned().unwrap_or_default();
             members.push(Member { node: view, zone, asked, report, progress });
         }
         Self { state, seen, name, update: base.update(), record, members, declared, now }

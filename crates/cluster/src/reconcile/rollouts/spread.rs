@@ -67,9 +67,9 @@ impl Nodes<'_> {
         if let Some(domains) = self.replica.get(&assignment.node) {
             return domains.clone();
         }
-        let labels =
-            self.view.state.spec.as_deref().and_then(|spec| Some(spec.fleet_node(assignment.node.as_str())?.labels()));
-        let labels = labels.unwrap_or_default();
+        let state = self.view.state;
+        let node = state.spec.as_deref().and_then(|spec| spec.fleet_node(assignment.node.as_str()));
+        let labels = node.map(|node| state.labels(&node)).unwrap_or_default();
         let domains: Domains = self.labels.iter().map(|label| labels.get(*label).cloned()).collect();
         self.replica.insert(assignment.node.clone(), domains.clone());
         domains

@@ -53,6 +53,33 @@ pub enum TrustRefusal {
         /// The other machine.
         by: Identity,
     },
+    /// As many machines have joined with a pool's token as it allows.
+    #[error("this join token is spent: its limit of {limit} is reached; make a new one")]
+    JoinTokenSpent {
+        /// The number of machines that it allows.
+        limit: u32,
+    },
+    /// The spec in force does not declare the pool of a join token.
+    #[error("there is no pool {0}; declare it, and apply the file first")]
+    NoPool(Name),
+    /// Every name of a pool belongs to a machine.
+    #[error(
+        "all {count} names of pool {pool} are taken; raise its count, or free one with `icefield node remove NAME`"
+    )]
+    PoolFull {
+        /// The pool.
+        pool: Name,
+        /// Its number of nodes.
+        count: u32,
+    },
+    /// A machine asks for a name that the pool of its token does not have.
+    #[error("this join token is for the pool {pool}, which has no node {name}")]
+    OtherPool {
+        /// The pool that the token is for.
+        pool: Name,
+        /// The name that the machine asks for.
+        name: Name,
+    },
     /// The join token is for machines of the other role.
     #[error("this join token is for a {only}, and not for a {role}")]
     OtherRole {
@@ -125,6 +152,8 @@ impl TrustRefusal {
             | Self::JoinTokenRevoked
             | Self::JoinTokenExpired
             | Self::JoinTokenUsed { .. }
+            | Self::JoinTokenSpent { .. }
+            | Self::OtherPool { .. }
             | Self::OtherRole { .. }
             | Self::OtherName { .. }
             | Self::NotEnrolled(_)
@@ -140,6 +169,8 @@ impl TrustRefusal {
             | Self::NotRotating
             | Self::UnknownKeys(_)
             | Self::NameTaken(_)
+            | Self::NoPool(_)
+            | Self::PoolFull { .. }
             | Self::CertificateRenewed
             | Self::TokenIdTaken
             | Self::TooManyJoinTokens { .. }

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use icefield_pki::{Authority, Chain, Fingerprint, Identity, KeyPin};
-use icefield_spec::{Millis, Revision, Timestamp};
+use icefield_spec::{MachineFacts, Millis, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
@@ -32,6 +32,9 @@ pub struct Enrolment {
     /// first key that it uses is taken for its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<KeyPin>,
+    /// The machine's report about itself when it joined. It cannot change that later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub facts: Option<MachineFacts>,
 }
 
 /// The renewal of a machine's certificate.
@@ -92,12 +95,12 @@ impl Trust {
     }
 
     /// Enrols the machine that `chain` was issued to. If another machine had the name, its certificates are revoked.
-    pub(super) fn take_in(&mut self, chain: &Chain, at: Timestamp) {
+    pub(super) fn take_in(&mut self, chain: &Chain, facts: Option<MachineFacts>, at: Timestamp) {
         let identity = chain.identity().clone();
         let starts = chain.starts();
         let keys = if self.is_sealed() { vec![chain.key()] } else { Vec::new() };
         let enrolment =
-            Enrolment { since: at, starts, newest: starts, authority: chain.authority(), bundle: None, keys };
+            Enrolment { since: at, starts, newest: starts, authority: chain.authority(), bundle: None, keys, facts };
         if self.enrolled.insert(identity.clone(), enrolment).is_some() {
             self.revoke(identity, starts - Millis::new(1), at);
         }

@@ -1,12 +1,12 @@
 use icefield_api::JoinRole;
 use icefield_pki::{Chain, Identity, JoinToken, TokenHash, TokenId};
-use icefield_spec::{Millis, Name, Revision, Timestamp};
+use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Enrolment, Trust};
+use super::{Enrolment, PoolGrant, Trust};
 use crate::state::TrustRefusal;
 
-/// A token that lets one machine join.
+/// A token that lets one machine join, or several machines of a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRecord {
     /// The hash that verifies the token.
@@ -22,6 +22,9 @@ pub struct JoinRecord {
     /// The use of the token; `None` if it was not used yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<JoinTokenUse>,
+    /// The pool that several machines may join with it. Such a token is never `used`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolGrant>,
 }
 
 /// The use of a join token.
@@ -89,6 +92,7 @@ impl Trust {
         token: TokenId,
         request: Revision,
         chain: Chain,
+        facts: Option<MachineFacts>,
     ) -> Result<bool, TrustRefusal> {
         if Some(chain.authority()) != self.mark.map(|mark| mark.signer) {
             return Err(TrustRefusal::AuthorityReplaced);
@@ -96,7 +100,7 @@ impl Trust {
         let identity = chain.identity().clone();
         let record = self.join_tokens.get(&token).ok_or(TrustRefusal::JoinTokenRevoked)?;
         record.check(request, at)?;
-        if record.used.is_some() {
+        if record.has_served(request) {
             return Ok(false);
         }
         record.allows(&identity)?;
@@ -107,22 +111,30 @@ impl Trust {
         if chain.starts() < self.first_start(&identity) {
             return Err(TrustRefusal::CertificateRenewed);
         }
-        self.take_in(&chain, at);
-        if let Some(record) = self.join_tokens.get_mut(&token) {
-            record.used = Some(JoinTokenUse { request, chain });
+        self.take_in(&chain, facts, at);
+        match self.join_tokens.get_mut(&token) {
+            Some(JoinRecord { pool: Some(grant), .. }) => drop(grant.joined.insert(request, identity.name().clone())),
+            Some(record) => record.used = Some(JoinTokenUse { request, chain }),
+            None => {}
         }
         Ok(true)
     }
 }
 
 impl JoinRecord {
+    /// Returns true if a machine has joined by the request with this hash.
+    pub fn has_served(&self, request: Revision) -> bool {
+        self.used.as_ref().is_some_and(|used| used.request == request)
+            || self.pool.as_ref().is_some_and(|grant| grant.joined.contains_key(&request))
+    }
+
     fn check(&self, request: Revision, now: Timestamp) -> Result<(), TrustRefusal> {
         match &self.used {
             // Also after the token has expired, so that a lost answer does not lock the machine out.
-            Some(used) if used.request == request => Ok(()),
+            _ if self.has_served(request) => Ok(()),
             Some(used) => Err(TrustRefusal::JoinTokenUsed { by: used.chain.identity().clone() }),
             None if self.expires <= now => Err(TrustRefusal::JoinTokenExpired),
-            None => Ok(()),
+            None => self.pool.as_ref().map_or(Ok(()), PoolGrant::check_limit),
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod enrolment;
 mod join_token;
+mod pool;
 mod revoked;
 mod rotation;
 mod step;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::enrolment::{Enrolment, Renewal, VALIDITY};
 pub use self::join_token::{JoinRecord, JoinTokenUse};
+pub use self::pool::{POOLED, PoolGrant};
 pub use self::step::TrustStep;
 pub use self::user_token::{Secret, UserRecord};
 

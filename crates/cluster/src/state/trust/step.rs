@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::RotationPhase;
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
-use icefield_spec::{Millis, Name, Revision, Timestamp};
+use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use icefield_vault::{AuthorityKey, AuthorityRecord, Sealed};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +47,9 @@ pub enum TrustStep {
         request: Revision,
         /// The certificate that it gets.
         chain: Chain,
+        /// Its report about itself. Only from version 9 of the commands on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        facts: Option<MachineFacts>,
     },
     /// Enrols a server that issued itself a certificate after a restore: it has the state, and so the authority.
     Adopt {
@@ -130,12 +133,21 @@ impl State {
         if !step.seals().all(|sealed| self.secrets.key.as_ref().is_some_and(|key| key.id == sealed.key)) {
             return Err(SecretRefusal::KeyReplaced.into());
         }
+        if let TrustStep::Enrol { token, request, chain, .. } = &step
+            && let Some(record) = self.trust.join_tokens.get(token).filter(|record| !record.has_served(*request))
+            && let Some(grant) = &record.pool
+        {
+            self.check_member(&grant.pool.name, chain.identity())?;
+        }
+        // The labels of a machine that replaces another one may differ from those that replicas were placed by.
+        let relabels = matches!(&step, TrustStep::Enrol { chain, facts, .. }
+            if self.nodes.contains_key(chain.identity().name()) && self.facts(chain.identity().name()) != facts.as_ref());
         match Arc::make_mut(&mut self.trust).carry_out(at, step)? {
             StepOutcome::Unchanged => return Ok(Effect::Nothing),
             StepOutcome::Changed => {}
             StepOutcome::Event(event) => self.log(at, EventDetails::Trust(event)),
         }
-        Ok(Effect::Noted)
+        Ok(if relabels { Effect::Basis } else { Effect::Noted })
     }
 }
 
@@ -186,9 +198,9 @@ impl Trust {
                 self.join_tokens.remove(&id).ok_or(Unknown::JoinToken(id))?;
                 TrustEvent::JoinTokenRevoked { id }
             }
-            TrustStep::Enrol { token, request, chain } => {
+            TrustStep::Enrol { token, request, chain, facts } => {
                 let machine = chain.identity().clone();
-                if !self.enrol(at, token, request, chain)? {
+                if !self.enrol(at, token, request, chain, facts)? {
                     return Ok(StepOutcome::Unchanged);
                 }
                 TrustEvent::Enrolled { machine, token }
@@ -197,7 +209,7 @@ impl Trust {
                 if self.mark.is_none_or(|mark| mark.signer != chain.authority()) {
                     return Err(TrustRefusal::OtherAuthority.into());
                 }
-                self.take_in(&chain, at);
+                self.take_in(&chain, None, at);
                 TrustEvent::Adopted { machine: chain.identity().clone() }
             }
             TrustStep::Told { identity, authority, bundle, key, renewal } => {
@@ -259,7 +271,7 @@ impl Trust {
         let signer = authority.fingerprint();
         self.authorities.push(authority);
         self.trust_now(signer);
-        self.take_in(server, at);
+        self.take_in(server, None, at);
         let record = UserRecord {
             role: icefield_api::Role::Admin,
             namespaces: Default::default(),

@@ -102,7 +102,8 @@ impl Cluster {
     fn join_token(&mut self, role: JoinRole, only: Option<&str>) -> JoinToken {
         let token = JoinToken::generate(self.trust().mark.unwrap().signer).unwrap();
         let (hash, expires) = (token.hash(), self.now + Millis::new(HOUR));
-        let record = JoinRecord { hash, role, name: only.map(name), expires, by: "user admin".into(), used: None };
+        let record =
+            JoinRecord { hash, role, name: only.map(name), expires, by: "user admin".into(), used: None, pool: None };
         self.done(TrustStep::CreateJoinToken { id: token.id(), record });
         token
     }
@@ -132,7 +133,7 @@ impl Cluster {
     }
 
     fn enrol(&self, token: &JoinToken, request: &str, identity: Identity) -> TrustStep {
-        TrustStep::Enrol { token: token.id(), request: Revision::of(request), chain: self.chain(identity) }
+        TrustStep::Enrol { token: token.id(), request: Revision::of(request), chain: self.chain(identity), facts: None }
     }
 
     /// Applies the commands that the reconciler proposes. Returns true if it then proposes more.
@@ -182,7 +183,7 @@ fn a_join_token_is_good_once_for_what_it_says_and_for_a_time() {
     cluster.refused(step, "was revoked");
     let other = issue(&authority(), node("n3"), time(NOW));
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = TrustStep::Enrol { token: token.id(), request: Revision::of("d"), chain: other };
+    let step = TrustStep::Enrol { token: token.id(), request: Revision::of("d"), chain: other, facts: None };
     cluster.refused(step, "the authority was replaced");
 }
 

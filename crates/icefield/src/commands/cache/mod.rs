@@ -5,7 +5,7 @@ mod info;
 mod key;
 mod push;
 mod serve;
-mod source;
+pub(crate) mod source;
 mod verify;
 
 use clap::{Args, Subcommand};

@@ -55,12 +55,12 @@ pub(super) fn existing(path: &Path) -> Result<Folder, CommandError> {
     open(path, None)
 }
 
-pub(super) fn open(path: &Path, store: Option<&StoreDir>) -> Result<Folder, CommandError> {
+pub(crate) fn open(path: &Path, store: Option<&StoreDir>) -> Result<Folder, CommandError> {
     Folder::open(path, store).map_err(|error| CommandError::caused_by("the cache cannot be opened", &error))
 }
 
 /// Reads a secret key from a file.
-pub(super) fn secret_key(path: &Path) -> Result<SecretKey, CommandError> {
+pub(crate) fn secret_key(path: &Path) -> Result<SecretKey, CommandError> {
     let text = read(path)?;
     text.parse().map_err(|error| {
         CommandError::caused_by(format!("{} is no secret key", path.display()), &error)
@@ -69,7 +69,7 @@ pub(super) fn secret_key(path: &Path) -> Result<SecretKey, CommandError> {
 }
 
 /// Parses a public key in Nix's format.
-pub(super) fn public_key(text: &str) -> Result<PublicKey, String> {
+pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
     text.parse().map_err(|error| format!("{error}"))
 }
 
@@ -79,7 +79,7 @@ pub(super) fn read(path: &Path) -> Result<String, CommandError> {
 }
 
 /// Returns an HTTP client for the cache at `url`. Over TLS, it trusts the authorities that this machine trusts.
-pub(super) fn http(url: &str) -> Result<Http, CommandError> {
+pub(crate) fn http(url: &str) -> Result<Http, CommandError> {
     let options = HttpOptions { redirects: true, ..HttpOptions::default() };
     if url.starts_with("http://") {
         return Ok(Http::new(options, None));

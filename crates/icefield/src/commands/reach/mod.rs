@@ -5,6 +5,6 @@ pub(crate) mod exec;
 pub(crate) mod port_forward;
 mod replica;
 mod streams;
-mod terminal;
+pub(super) mod terminal;
 pub(crate) mod top;
 pub(crate) mod volumes;

@@ -7,14 +7,14 @@ use crate::environment::variable;
 
 /// This process's terminal while all keys go to a program elsewhere. Dropping it restores the terminal.
 #[derive(Debug)]
-pub(super) struct RawTerminal {
+pub(crate) struct RawTerminal {
     terminal: Stdin,
     before: Termios,
 }
 
 impl RawTerminal {
     /// Passes on every key from now on, also Ctrl-C.
-    pub(super) fn enter() -> io::Result<Self> {
+    pub(crate) fn enter() -> io::Result<Self> {
         let terminal = io::stdin();
         let before = tcgetattr(&terminal)?;
         let mut raw = before.clone();

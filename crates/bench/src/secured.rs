@@ -10,18 +10,18 @@ use crate::server_group::{reserve_addresses, resident_kib};
 use crate::{Common, Failure};
 
 /// A server with TLS and the agents of its cluster. They are stopped when this value is dropped.
-pub(super) struct Secured {
+pub(crate) struct Secured {
     binary: PathBuf,
     server: Child,
     agents: Vec<Child>,
-    pub(super) address: String,
-    pub(super) token: UserToken,
+    pub(crate) address: String,
+    pub(crate) token: UserToken,
     home: tempfile::TempDir,
 }
 
 impl Secured {
     /// Starts a server, with `open_files` as its limit of open files if that is given.
-    pub(super) async fn start(common: &Common, open_files: Option<u32>) -> Result<Self, Failure> {
+    pub(crate) async fn start(common: &Common, open_files: Option<u32>) -> Result<Self, Failure> {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;
         let data = home.path().join("s0");
@@ -48,7 +48,7 @@ impl Secured {
     }
 
     /// Returns a client with connections of its own, logged in as the first admin.
-    pub(super) fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let http = Http::new(HttpOptions::default(), Some(joining_config(self.token.authority())));
         Client::over(http, [self.url()]).with_token(&self.token.reveal())
     }
@@ -57,11 +57,18 @@ impl Secured {
         format!("https://{}", self.address)
     }
 
-    /// Runs `icefield` as the first admin, and returns its output.
-    pub(super) fn run(&self, arguments: &[&str]) -> Result<String, Failure> {
-        let mut command = Command::new(&self.binary);
+    /// Returns a command that runs `icefield` as the first admin, by way of the programs in `wrapper`.
+    pub(crate) fn command(&self, wrapper: &[&str]) -> Command {
+        let mut command = Command::new("env");
+        command.args(wrapper).arg(&self.binary).stdin(Stdio::null());
         command.env("ICEFIELD_HOME", self.home.path()).env("ICEFIELD_TOKEN", &*self.token.reveal());
-        let output = command.env("ICEFIELD_SERVER", self.url()).args(arguments).stdin(Stdio::null()).output()?;
+        command.env("ICEFIELD_SERVER", self.url());
+        command
+    }
+
+    /// Runs `icefield` as the first admin, and returns its output.
+    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String, Failure> {
+        let output = self.command(&[]).args(arguments).output()?;
         if output.status.success() {
             return Ok(String::from_utf8(output.stdout)?.trim().to_owned());
         }
@@ -69,7 +76,7 @@ impl Secured {
     }
 
     /// Starts the agent of a node, and returns the address of the agent's own API.
-    pub(super) fn agent(&mut self, node: &str) -> Result<String, Failure> {
+    pub(crate) fn agent(&mut self, node: &str) -> Result<String, Failure> {
         let join = self.run(&["join-token", "create", "--node", node])?;
         let listen = reserve_addresses(1)?.remove(0);
         let mut command = Command::new(&self.binary);
@@ -79,19 +86,28 @@ impl Secured {
         Ok(listen)
     }
 
+    /// Starts `icefield machine join` with a seed, as the machine with this number.
+    pub(crate) fn machine(&mut self, seed: &Path, number: u16) -> Result<(), Failure> {
+        let mut command = Command::new(&self.binary);
+        command.args(["machine", "join", "--no-setup", "--port", "0", "--seed"]).arg(seed);
+        self.agents
+            .push(spawn(command.arg("--data").arg(self.home.path().join(format!("machine-{number}"))).arg("--"))?);
+        Ok(())
+    }
+
     /// Writes a file into the temporary folder, and returns its path.
-    pub(super) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
+    pub(crate) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
         let path = self.home.path().join(name);
         std::fs::write(&path, text)?;
         Ok(path.to_str().ok_or("the temporary folder has a strange name")?.to_owned())
     }
 
-    pub(super) fn ended(&mut self) -> bool {
+    pub(crate) fn ended(&mut self) -> bool {
         self.server.try_wait().is_ok_and(|ended| ended.is_some())
     }
 
     /// Returns the server's memory in MiB, a second after the last request, when it has freed its buffers.
-    pub(super) async fn settled(&self) -> Result<f64, Failure> {
+    pub(crate) async fn settled(&self) -> Result<f64, Failure> {
         tokio::time::sleep(Duration::from_secs(1)).await;
         Ok(resident_kib(self.server.id())? as f64 / 1024.0)
     }

@@ -1,0 +1,98 @@
+//! Folders that Nix has not built, as paths of a cache. Their names stand for their inputs, so only a signature proves their content.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
+use std::path::Path;
+use std::sync::Arc;
+
+use super::pack::{Packed, pack};
+use super::{Destination, PushError};
+use crate::checker::Checker;
+use crate::fetch::{Fetcher, Source};
+use crate::folder::Folder;
+use crate::narinfo::NarInfo;
+use crate::packages::unpack;
+use crate::signature::{PublicKey, SecretKey};
+use crate::store_path::{StoreDir, StorePath};
+
+/// The level of Zstandard.
+const LEVEL: i32 = 3;
+
+impl Destination {
+    /// Stores the folder `from` as `path`, signed with `key`. Returns false if the cache has the path already. It blocks while it
+    /// packs the folder.
+    ///
+    /// # Errors
+    /// The folder cannot be read, or the cache refuses it.
+    pub async fn put_folder(&self, path: &StorePath, from: &Path, key: &SecretKey) -> Result<bool, PushError> {
+        if self.has(path.hash()).await? {
+            return Ok(false);
+        }
+        let packed = pack(from, Some(LEVEL)).map_err(|source| PushError::Pack { path: path.clone(), source });
+        let Packed { file, hashes, compression } = packed?;
+        let mut info = NarInfo {
+            store_dir: StoreDir::default(),
+            path: path.clone(),
+            url: format!("nar/{}.nar{}", hashes.file_hash.base32(), compression.extension()),
+            compression,
+            file_hash: Some(hashes.file_hash),
+            file_size: Some(hashes.file_size),
+            nar_hash: hashes.nar_hash,
+            nar_size: hashes.nar_size,
+            references: Vec::new(),
+            deriver: None,
+            system: None,
+            signatures: Vec::new(),
+            ca: None,
+        };
+        info.sign(key);
+        self.put_nar(&info, file, hashes.file_size).await?;
+        self.publish(&info).await.map(|()| true)
+    }
+
+    /// Creates the folder `to` with the content of `path`. Returns false if the cache lacks the path. `scratch` is an empty folder
+    /// for the download. It blocks while it unpacks.
+    ///
+    /// # Errors
+    /// The cache cannot be read, none of the `trusted` keys has signed the path, or its content is not what was signed.
+    pub async fn get_folder(
+        &self,
+        path: &StorePath,
+        trusted: &[PublicKey],
+        scratch: &Path,
+        to: &Path,
+    ) -> io::Result<bool> {
+        let folder = match self {
+            Self::Folder(folder) => Arc::clone(folder),
+            Self::Url { url, http, .. } => {
+                let folder = Arc::new(Folder::open(scratch, Some(&StoreDir::default())).map_err(io::Error::other)?);
+                let sources = vec![Source::new(url, http.clone())];
+                let fetcher = Fetcher::new(Arc::clone(&folder), None, sources, trusted.to_vec());
+                fetcher.fetch(path.hash()).await.map_err(io::Error::other)?;
+                folder
+            }
+        };
+        let Some(kept) = folder.narinfo(path.hash())? else { return Ok(false) };
+        let info = &kept.info;
+        if info.path != *path || !info.is_signed_by(trusted) {
+            return Err(io::Error::other(format!("{path} is not signed by a trusted key")));
+        }
+        let packed = info.file_name().map(|name| folder.nar(name)).transpose()?.flatten();
+        let mut nar = tempfile::tempfile_in(scratch)?;
+        decompress(&packed.ok_or(io::ErrorKind::NotFound)?.file, info, nar.try_clone()?)?;
+        nar.rewind()?;
+        unpack(nar, to).map(|()| true)
+    }
+}
+
+/// Writes the NAR in `packed` to `out`, and checks it against `info`.
+fn decompress(mut packed: &File, info: &NarInfo, out: File) -> io::Result<()> {
+    let mut checker = Checker::new(&info.compression, info.nar_size)?.unpacking(out);
+    let mut piece = vec![0; 256 << 10];
+    loop {
+        match packed.read(&mut piece)? {
+            0 => return checker.finish()?.mismatch(info).map_or(Ok(()), |problem| Err(io::Error::other(problem))),
+            read => checker.update(&piece[..read])?,
+        }
+    }
+}

@@ -1,0 +1,264 @@
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::Args;
+use icefield_machine::install::{
+    FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey,
+};
+use icefield_pki::JoinToken;
+use icefield_spec::{Millis, Name};
+
+use super::apply::confirmed;
+use super::join_token::{self, TokenHolder};
+use super::login::log_in;
+use super::machine::server_urls;
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::login_file::LoginFile;
+use crate::paint::style;
+use crate::token_argument::token_or_file;
+use crate::{connect, output};
+
+/// The time for which the token of a machine is valid. It is used at once.
+const TOKEN_VALIDITY: Millis = Millis::new(600_000);
+
+/// Sets up an ordinary Linux machine as a node, or also as a server
+///
+/// It shows what it will do, asks, copies this program to /usr/local/bin, writes units for systemd, and starts them. The machine
+/// joins the cluster that you are logged in to, or forms a new one. The command can be repeated. It needs root, or sudo without
+/// a password.
+#[derive(Debug, Args)]
+pub(crate) struct InstallArgs {
+    /// The machine, if it is not this one
+    #[arg(long, value_name = "ssh://USER@HOST")]
+    on: Option<SshTarget>,
+    /// Form a new cluster with this machine as its first server, and log in to it
+    #[arg(long, conflicts_with_all = ["as_server", "token"])]
+    new_cluster: bool,
+    /// Run a server, too; a cluster should have three or five
+    #[arg(long)]
+    as_server: bool,
+    /// Run only the server, and no replicas
+    #[arg(long)]
+    no_agent: bool,
+    /// The name of its node and its server; by default its host name
+    #[arg(long)]
+    name: Option<Name>,
+    /// Its address for the other machines; by default its only private one
+    #[arg(long)]
+    address: Option<IpAddr>,
+    /// Join the cluster of --server with this token, or with the one in @FILE, instead of making one with your login
+    #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    token: Option<String>,
+    /// Install this program instead of the running one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    #[command(flatten)]
+    ssh: SshArgs,
+    /// Show the plan with the whole text of the units, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// The option for the SSH program.
+#[derive(Debug, Args)]
+pub(super) struct SshArgs {
+    /// The SSH program with its options, separated by spaces
+    #[arg(long, env = "ICEFIELD_SSH", value_name = "COMMAND", default_value = "ssh")]
+    ssh: String,
+}
+
+impl SshArgs {
+    /// Returns the shell of a machine. `options` are further ones for SSH.
+    pub(super) fn shell(&self, target: SshTarget, options: &[&str]) -> Shell {
+        Shell::Ssh {
+            command: self.ssh.split_whitespace().chain(options.iter().copied()).map(str::to_owned).collect(),
+            target,
+        }
+    }
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, CommandError> {
+    let shell = arguments.on.clone().map_or(Shell::Local, |target| arguments.ssh.shell(target, &[]));
+    let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
+    let survey = Survey::of(&shell).map_err(|error| {
+        CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
+            .hint("it needs root, or sudo without a password")
+    })?;
+    let installation = arguments.installation(cluster, &survey, place)?;
+    let steps = installation.steps(&survey);
+    let Installation { name, address, .. } = &installation;
+    let roles = [("a server", installation.server), ("a node", installation.agent)];
+    let roles = roles.iter().filter(|(_, is)| *is).map(|(role, _)| *role).collect::<Vec<_>>().join(" and ");
+    let of = if arguments.new_cluster {
+        "a new cluster".into()
+    } else {
+        format!("the cluster at {}", installation.servers[0])
+    };
+    output::line(&format!("{place} becomes {roles} of {of}, as {name} at {address}:"))?;
+    for step in &steps {
+        output::line(&format!("{} {step}", style("+").green()))?;
+        if let (Step::WriteUnit(unit), true) = (step, arguments.dry_run) {
+            output::print(&unit.text.lines().map(|line| format!("    {line}\n")).collect::<String>())?;
+        }
+    }
+    if arguments.dry_run {
+        return Ok(0);
+    }
+    if !arguments.yes && !confirmed("Install?")? {
+        return Err(CommandError::new("nothing was changed"));
+    }
+    for step in &steps {
+        let first = match step {
+            Step::StartServer if survey.server.is_some() => None,
+            Step::StartServer if arguments.new_cluster => Some(FirstStart::NewCluster),
+            Step::StartServer => Some(FirstStart::Join(arguments.join_token(cluster, TokenHolder::Server)?)),
+            Step::StartAgent if survey.node.is_some() => None,
+            Step::StartAgent if arguments.new_cluster => {
+                Some(FirstStart::Join(first_node_token(&shell, &installation)?))
+            }
+            // A token for any new node cannot push out another machine that has the same host name.
+            Step::StartAgent => Some(FirstStart::Join(arguments.join_token(cluster, TokenHolder::Node(None))?)),
+            Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) => None,
+        };
+        installation.take(step, &shell, first).map_err(|error| {
+            CommandError::caused_by(format!("cannot {step}"), &error)
+                .hint("the same command goes on when the cause is gone")
+        })?;
+    }
+    output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
+    if arguments.new_cluster {
+        take_admin_token(&shell, &installation)?;
+    }
+    Ok(0)
+}
+
+impl InstallArgs {
+    /// Decides what the machine is to run, and refuses what would harm it.
+    fn installation(&self, cluster: &ClusterArgs, survey: &Survey, place: &str) -> Result<Installation, CommandError> {
+        if !survey.has_systemd {
+            return Err(CommandError::new(format!("{place} runs no systemd whose units can be written"))
+                .hint("on NixOS, use the module services.icefield"));
+        }
+        // The program of a server that is there already would change, so its unit is kept up to date, too.
+        let server = self.new_cluster || self.as_server || survey.server.is_some();
+        if self.no_agent && !server {
+            return Err(
+                CommandError::new("--no-agent leaves nothing to install").hint("add --as-server or --new-cluster")
+            );
+        }
+        if self.token.is_some() && server && survey.server.is_none() && !self.no_agent {
+            return Err(CommandError::new("a token is for a server or for a node, and this machine is to be both")
+                .hint("install the server with --no-agent first, then the node with another token"));
+        }
+        let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
+        if known.iter().any(|name| name.is_empty()) {
+            return Err(CommandError::new(format!(
+                "{place} has joined a cluster in another way, from an image or by hand"
+            ))
+            .hint("`icefield upgrade` replaces its program; docs/install.md shows how to remove it"));
+        }
+        let name = match (&self.name, known.first()) {
+            (Some(name), _) => name.clone(),
+            (None, known) => Name::new(known.map_or(&survey.host_name, |name| name)).map_err(|error| {
+                CommandError::caused_by("the host name cannot name a node", &error).hint("--name gives another one")
+            })?,
+        };
+        if let Some(other) = known.iter().find(|known| **known != name.as_str()) {
+            return Err(CommandError::new(format!("{place} is {other} already, and cannot be renamed"))
+                .hint("leave --name out"));
+        }
+        let address = self.address.or_else(|| survey.address()).ok_or_else(|| {
+            let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
+                .hint("--address names one")
+        })?;
+        let program = Program::read(&self.program.clone().unwrap_or_else(|| crate::own_binary().into()))?;
+        Ok(Installation {
+            name,
+            address,
+            server,
+            agent: !self.no_agent,
+            servers: self.servers(cluster, address)?,
+            program,
+        })
+    }
+
+    /// Returns the URLs of the servers of the machine's cluster.
+    fn servers(&self, cluster: &ClusterArgs, address: IpAddr) -> Result<Vec<String>, CommandError> {
+        let urls = if self.new_cluster {
+            let own = vec![format!("https://{}", SocketAddr::new(address, SERVER_PORT))];
+            if let Some(login) = LoginFile::load()?.filter(|login| !login.has(&own)) {
+                return Err(CommandError::new(format!(
+                    "you are logged in to the cluster at {}",
+                    login.servers.join(", ")
+                ))
+                .hint("another ICEFIELD_HOME keeps the login to the new cluster apart"));
+            }
+            own
+        } else if self.token.is_some() {
+            connect::server_urls(&cluster.server)?
+        } else {
+            let client = connect::find(cluster)?.ok_or_else(|| {
+                CommandError::new("you are logged in to no cluster")
+                    .hint("--new-cluster forms one; `icefield login URL` is for one that exists")
+            })?;
+            connect::runtime()?.block_on(server_urls(&client))?
+        };
+        // They become words of a unit.
+        let is_word = |url: &String| {
+            url.starts_with("https://") && url.bytes().all(|b| b.is_ascii_alphanumeric() || b":/.-_[]".contains(&b))
+        };
+        match !urls.is_empty() && urls.iter().all(is_word) {
+            true => Ok(urls),
+            false => {
+                Err(CommandError::new("the cluster's servers are not named")
+                    .hint("write --server https://10.0.0.1:7700"))
+            }
+        }
+    }
+
+    fn join_token(&self, cluster: &ClusterArgs, holder: TokenHolder) -> Result<JoinToken, CommandError> {
+        match &self.token {
+            Some(token) => parse(&token_or_file(token)?),
+            None => {
+                connect::runtime()?.block_on(join_token::create(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
+            }
+        }
+    }
+}
+
+/// Makes the token for the node of a new cluster's first machine. That happens there, because its address may be private.
+fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinToken, CommandError> {
+    let url = &installation.servers[0];
+    // A new server writes the admin's token a moment before it accepts it.
+    let script = format!(
+        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} join-token create --valid {TOKEN_VALIDITY}; }}
+        for _ in 1 2 3 4 5; do create 2>/dev/null && exit; sleep 1; done; create"
+    );
+    parse(&shell.run(&script).map_err(|error| CommandError::caused_by("no join token can be made", &error))?)
+}
+
+/// Logs in with the first admin's token, and deletes it from the machine.
+fn take_admin_token(shell: &Shell, installation: &Installation) -> Result<(), CommandError> {
+    let file = format!("{SERVER_DATA}/admin-token");
+    let token = shell.run(&format!("[ ! -e {file} ] || cat {file}"))?;
+    if token.is_empty() {
+        return Ok(());
+    }
+    if log_in(installation.servers.clone(), &token).is_err() {
+        let server = SocketAddr::new(installation.address, SERVER_PORT);
+        return output::line(&format!(
+            "{server} cannot be reached from here. Log in through a tunnel, with the token in {file} there:\n  \
+             ssh -N -L {SERVER_PORT}:{server} USER@HOST &\n  icefield login https://127.0.0.1:{SERVER_PORT}"
+        ));
+    }
+    Ok(shell.run(&format!("rm {file}")).map(drop)?)
+}
+
+fn parse(token: &str) -> Result<JoinToken, CommandError> {
+    token.parse().map_err(|error| CommandError::caused_by("the join token cannot be used", &error))
+}

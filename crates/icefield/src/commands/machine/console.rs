@@ -1,0 +1,65 @@
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+
+use clap::Args;
+use icefield_spec::Name;
+
+use super::site::Site;
+use crate::command_error::CommandError;
+use crate::commands::reach::terminal::RawTerminal;
+use crate::output;
+
+/// The key that leaves the console: Ctrl-].
+const ESCAPE: u8 = 0x1d;
+
+/// Connects to the serial console of a virtual machine, which has a root shell; Ctrl-] leaves it
+#[derive(Debug, Args)]
+pub(super) struct ConsoleArgs {
+    /// The machine
+    name: Name,
+    /// Print what it has shown since it was switched on, instead
+    #[arg(long)]
+    log: bool,
+}
+
+pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
+    let name = &arguments.name;
+    let machine = Site::require()?.machine(name)?;
+    if arguments.log {
+        let log = machine.console_log(4 << 20);
+        return output::line(&console::strip_ansi_codes(&log).replace('\r', ""));
+    }
+    if !io::stdin().is_terminal() {
+        return Err(CommandError::new("the console needs a terminal").hint("--log prints what it has shown"));
+    }
+    let mut screen = machine
+        .console()
+        .map_err(|_| CommandError::new(format!("{name} is off")).hint("--log prints what it showed last"))?;
+    let keyboard = screen.try_clone()?;
+    output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to leave"))?;
+    let terminal = RawTerminal::enter()?;
+    // The thread may wait for a key until the process ends.
+    std::thread::spawn(move || {
+        let _ = pass_keys(&keyboard);
+        let _ = keyboard.shutdown(Shutdown::Both);
+    });
+    let (mut out, mut piece) = (io::stdout(), [0; 4_096]);
+    while let Ok(read @ 1..) = screen.read(&mut piece) {
+        out.write_all(&piece[..read])?;
+        out.flush()?;
+    }
+    drop(terminal);
+    output::line("")
+}
+
+/// Sends what is typed to the machine, until that is [`ESCAPE`].
+fn pass_keys(mut machine: &UnixStream) -> io::Result<()> {
+    for key in io::stdin().lock().bytes() {
+        match key? {
+            ESCAPE => break,
+            key => machine.write_all(&[key])?,
+        }
+    }
+    Ok(())
+}

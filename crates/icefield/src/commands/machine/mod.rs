@@ -1,0 +1,67 @@
+//! Commands for machines that boot from a pool's image: their seeds, and virtual ones on this computer.
+
+mod console;
+mod create;
+mod join;
+mod manage;
+mod seed;
+mod serve;
+mod site;
+
+use clap::{Args, Subcommand};
+use icefield_spec::Name;
+
+pub(super) use self::seed::server_urls;
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::command_error::CommandError;
+
+/// Boots virtual machines here, and gives machines their identity
+///
+/// All machines of a pool boot the same image (`icefield image build`). Each becomes a particular node by its seed: a name, an
+/// address, a host key and a join token.
+#[derive(Debug, Args)]
+pub(crate) struct MachineArgs {
+    #[command(subcommand)]
+    command: MachineCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum MachineCommand {
+    Create(Box<create::CreateArgs>),
+    /// Lists the virtual machines on this computer
+    List {
+        #[command(flatten)]
+        json: JsonArgs,
+    },
+    Console(console::ConsoleArgs),
+    /// Cuts the power of a virtual machine; `icefield machine create` switches it on again
+    Stop {
+        /// The machine
+        name: Name,
+    },
+    Destroy(manage::DestroyArgs),
+    Seed(seed::SeedArgs),
+    Serve(serve::ServeSeedsArgs),
+    Join(join::JoinArgs),
+    /// Waits for a server, and sets this machine's clock by it
+    #[command(hide = true)]
+    SetClock {
+        /// The servers and their authority, as JSON
+        check: String,
+    },
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, CommandError> {
+    match arguments.command {
+        MachineCommand::Create(arguments) => create::run(cluster, &arguments),
+        MachineCommand::List { json } => manage::list(json),
+        MachineCommand::Console(arguments) => console::run(&arguments),
+        MachineCommand::Stop { name } => manage::stop(&name),
+        MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
+        MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
+        MachineCommand::Serve(arguments) => serve::run(&arguments),
+        MachineCommand::Join(arguments) => join::run(arguments),
+        MachineCommand::SetClock { check } => join::set_clock(&check),
+    }
+    .map(|()| 0)
+}

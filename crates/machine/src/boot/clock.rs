@@ -1,0 +1,64 @@
+//! The correction of a clock that is too wrong for TLS, as after years in a cupboard.
+
+use std::io;
+use std::time::{Duration, UNIX_EPOCH};
+
+use icefield_api::TypedOperation as _;
+use icefield_api::operations::GetTrust;
+use icefield_client::{Http, HttpOptions};
+use icefield_pki::{Authority, Fingerprint, clockless_config};
+use icefield_spec::Timestamp;
+use rustix::time::{ClockId, Timespec, clock_settime};
+use serde::{Deserialize, Serialize};
+
+use crate::system::{Failing as _, now};
+
+/// The time that a server has to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A comparison of this machine's clock with those of its cluster's servers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ClockCheck {
+    /// The URLs of the servers.
+    pub servers: Vec<String>,
+    /// The authority that proves them.
+    pub authority: Fingerprint,
+    /// A time that has passed. A server whose certificate had ended by then is not believed.
+    pub earliest: Timestamp,
+}
+
+impl ClockCheck {
+    /// Sets the clock to a server's time, if they differ by so much that certificates may be refused. Less is left to NTP.
+    ///
+    /// # Errors
+    /// No server tells the time, or the clock cannot be set.
+    pub async fn correct(&self) -> io::Result<()> {
+        let time = self.ask().await.ok_or_else(|| io::Error::other("no server tells the time"))?;
+        let error = Duration::from_millis(time.millis().abs_diff(now().millis()));
+        if error > Authority::BACKDATE / 2 {
+            let tv_sec = i64::try_from(time.millis() / 1_000).map_err(io::Error::other)?;
+            clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 0 }).failing_to("set the clock")?;
+            tracing::warn!("the clock was wrong by {} hours; it has the servers' time now", error.as_secs() / 3_600);
+        }
+        Ok(())
+    }
+
+    /// Returns the time of the first server that answers, to the second.
+    pub async fn ask(&self) -> Option<Timestamp> {
+        let http = Http::new(HttpOptions::default(), Some(clockless_config(self.authority, self.earliest))).client();
+        for server in &self.servers {
+            let answer =
+                http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(TIMEOUT).send().await;
+            let date = answer
+                .ok()
+                .and_then(|answer| httpdate::parse_http_date(answer.headers().get("date")?.to_str().ok()?).ok());
+            let time =
+                date.and_then(|date| date.duration_since(UNIX_EPOCH).ok()).map(|since| Timestamp::EPOCH + since.into());
+            // The clock of the computer that made the seed may be a little ahead.
+            if let Some(time) = time.filter(|time| *time + Authority::BACKDATE.into() >= self.earliest) {
+                return Some(time);
+            }
+        }
+        None
+    }
+}

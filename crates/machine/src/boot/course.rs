@@ -1,0 +1,97 @@
+//! The decision which node a disk is, now that it has booted with a seed.
+
+use std::path::Path;
+
+use icefield_client::{IdentityError, IdentityFolder};
+use icefield_pki::JoinToken;
+use icefield_spec::Name;
+
+use super::BootRecord;
+use crate::seed::Seed;
+
+/// The identity on a machine's disk, compared with the token of its seed.
+#[derive(Debug, Clone)]
+pub(super) struct Membership {
+    node: Name,
+    /// True if the identity was issued for this token.
+    has_used_token: bool,
+    /// True if the token names an authority that the machine trusts.
+    knows_cluster: bool,
+}
+
+impl Membership {
+    /// Reads the identity in the agent's folder; `None` if there is none.
+    pub(super) fn read(data: &Path, token: &JoinToken) -> Result<Option<Self>, IdentityError> {
+        let folder = IdentityFolder::new(data);
+        Ok(folder.load()?.and_then(|content| {
+            Some(Self {
+                node: content.credential?.identity().name().clone(),
+                has_used_token: folder.is_of(token.id()),
+                knows_cluster: content.bundle.contains(token.authority()),
+            })
+        }))
+    }
+}
+
+/// The next step of a machine towards its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Course {
+    /// It stays the node that it is, without asking a server.
+    Stay,
+    /// It joins for the first time.
+    Join,
+    /// It has a new token for its own name. It tries that once, and otherwise stays.
+    Rejoin,
+    /// Its disk is that of another node. It waits until it has joined as the right one.
+    Replace,
+    /// Its disk is on other hardware, and so probably a copy. It joins as a new node; if that is refused, it has only moved.
+    ReplaceIfAdmitted,
+}
+
+impl Course {
+    /// Decides by the seed, the identity on the disk, and the records of the last boot and of this one. cloud-init's instance id
+    /// does not matter: providers change it for machines that stay the same.
+    pub(super) fn of(seed: &Seed, membership: Option<&Membership>, (before, now): (&BootRecord, &BootRecord)) -> Self {
+        let Some(member) = membership else { return Self::Join };
+        let has_new_token = before.seed != now.seed && !member.has_used_token;
+        let has_moved = before.hardware.is_some() && now.hardware.is_some() && before.hardware != now.hardware;
+        match &seed.node {
+            _ if has_new_token && !member.knows_cluster => Self::Replace,
+            Some(node) if *node != member.node => Self::Replace,
+            Some(_) if has_new_token => Self::Rejoin,
+            None if has_moved => Self::ReplaceIfAdmitted,
+            Some(_) | None => Self::Stay,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::seed::tests::sample;
+
+    #[test]
+    fn a_disk_stays_its_node_until_its_seed_or_its_hardware_says_otherwise() {
+        let record = |seed: &str, hardware: Option<&str>| BootRecord {
+            seed: seed.into(),
+            hardware: hardware.map(Into::into),
+            address: None,
+        };
+        let course = |node, now: BootRecord, has_used_token, knows_cluster| {
+            let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, knows_cluster };
+            Course::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
+        };
+        let (same, moved, reseeded) =
+            (record("first", Some("a")), record("first", Some("b")), record("second", Some("a")));
+        assert_eq!(Course::of(&sample(None, b"a"), None, (&same, &same)), Course::Join);
+        assert_eq!(course(Some("web-1"), same.clone(), true, true), Course::Stay);
+        assert_eq!(course(Some("web-1"), same, false, false), Course::Stay, "the authority was rotated since");
+        assert_eq!(course(Some("web-1"), moved.clone(), true, true), Course::Stay);
+        assert_eq!(course(Some("web-1"), reseeded.clone(), false, true), Course::Rejoin);
+        assert_eq!(course(Some("web-1"), reseeded.clone(), false, false), Course::Replace);
+        assert_eq!(course(Some("web-2"), reseeded.clone(), true, true), Course::Replace);
+        assert_eq!(course(None, reseeded, false, true), Course::Stay);
+        assert_eq!(course(None, moved, true, true), Course::ReplaceIfAdmitted);
+        assert_eq!(course(None, record("first", None), true, true), Course::Stay);
+    }
+}

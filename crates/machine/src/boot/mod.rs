@@ -1,0 +1,204 @@
+//! The steps from a machine's boot to the start of its agent.
+//!
+//! [`Boot::attempt`] takes all of them, and can be repeated until it succeeds: the network, the seed or the servers may come
+//! minutes later. A machine that has joined with its present seed needs no server for any step.
+
+mod address;
+mod clock;
+mod course;
+mod facts;
+mod setup;
+mod source;
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use icefield_client::{Applicant, IdentityError, IdentityFolder, JoinError, write_secret};
+use icefield_pki::{Identity, JoinToken};
+use icefield_spec::Name;
+use serde::{Deserialize, Serialize};
+
+pub use self::clock::ClockCheck;
+use self::course::{Course, Membership};
+use self::source::SeedSources;
+use crate::seed::Seed;
+use crate::system::{Failing as _, now, read_small};
+
+/// The settings of a machine that joins by its seed.
+#[derive(Debug, Clone)]
+pub struct Boot {
+    /// The file with the seed; `None` to look wherever a machine can get one.
+    pub seed: Option<PathBuf>,
+    /// The agent's folder.
+    pub data: PathBuf,
+    /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
+    pub address: Option<IpAddr>,
+    /// True if the machine's host name, network, SSH keys and clock are set.
+    pub sets_up: bool,
+    /// The folder in which the kernel shows the machine's DMI data.
+    pub dmi: PathBuf,
+}
+
+/// A machine that belongs to its cluster, with everything that its agent must be told.
+#[derive(Debug, Clone)]
+pub struct Booted {
+    /// The node's name.
+    pub node: Name,
+    /// The address for replicas.
+    pub address: IpAddr,
+    /// The URLs of the servers.
+    pub servers: Vec<String>,
+    /// True if the machine has joined just now.
+    pub is_new: bool,
+    /// The check that must go on beside the agent, because the clock is wrong and no server has told the time yet.
+    pub clock: Option<ClockCheck>,
+}
+
+/// The reason why a machine is not a node yet.
+#[derive(Debug, thiserror::Error)]
+pub enum BootError {
+    /// No source has a seed.
+    #[error(
+        "this machine has no seed; `icefield machine seed` writes one, and docs/machines.md says how to hand it over"
+    )]
+    NoSeed,
+    /// The machine has no address yet.
+    #[error("waiting for the network")]
+    NoNetwork,
+    /// The machine cannot join.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The machine's identity cannot be read.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// A file, a program or the seed's server has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl BootError {
+    /// Returns true if the cluster has refused the machine, so that only a person can change the outcome.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Join(JoinError::Refused { source, .. })
+            if matches!(**source, icefield_client::ClientError::Refused(_)) && !source.is_passing())
+    }
+}
+
+/// The circumstances of the last boot, in the agent's folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct BootRecord {
+    /// The seed's instance id.
+    seed: String,
+    /// The machine's UUID.
+    hardware: Option<String>,
+    address: Option<IpAddr>,
+}
+
+impl Boot {
+    /// Takes the steps that are left until the agent can start.
+    ///
+    /// # Errors
+    /// One of them is not possible yet.
+    pub async fn attempt(&self) -> Result<Booted, BootError> {
+        let sources = SeedSources::of(self);
+        let seed = sources.find().await?;
+        let token = seed.join_token().map_err(io::Error::other)?;
+        self.finish_replacing()?;
+        let before = self.record();
+        let mut record = BootRecord { seed: seed.instance_id(), hardware: facts::hardware(&self.dmi), address: None };
+        if self.sets_up {
+            setup::before_joining(&seed, before.seed != record.seed)?;
+        }
+        let address = self.address.or_else(|| address::find(&seed, before.address)).ok_or(BootError::NoNetwork)?;
+        record.address = Some(address);
+
+        let membership = Membership::read(&self.data, &token)?;
+        let is_new = self.follow(Course::of(&seed, membership.as_ref(), (&before, &record)), &seed, &token).await?;
+        let identity = IdentityFolder::new(&self.data).load()?.and_then(|content| content.credential);
+        let chain = identity.ok_or_else(|| io::Error::other("the node's identity is gone"))?.chain().clone();
+        let node = chain.identity().name().clone();
+        if record != before {
+            let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
+            write_secret(&self.record_file(), &json).failing_to("record this boot")?;
+        }
+        if before.seed != record.seed {
+            sources.report_joined().await;
+        }
+        let mut clock = None;
+        if self.sets_up {
+            setup::set_host_name(&node)?;
+            if !(chain.starts()..chain.expires()).contains(&now()) {
+                let check = ClockCheck {
+                    servers: seed.servers.clone(),
+                    authority: chain.authority(),
+                    earliest: chain.starts(),
+                };
+                clock = check.correct().await.is_err().then_some(check);
+            }
+        }
+        Ok(Booted { node, address, servers: seed.servers, is_new, clock })
+    }
+
+    /// Carries out a course. Returns true if the machine has a new identity.
+    async fn follow(&self, course: Course, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
+        let outcome = match course {
+            Course::Stay => return Ok(false),
+            Course::Join | Course::Rejoin => self.join(&self.data, seed, token).await,
+            Course::Replace | Course::ReplaceIfAdmitted => self.join(&self.beside("joining"), seed, token).await,
+        };
+        match (outcome, course) {
+            (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
+            (Err(error), Course::Rejoin | Course::ReplaceIfAdmitted)
+                if error.is_refusal() || course == Course::Rejoin =>
+            {
+                tracing::info!(
+                    "the seed's token does not let this machine join again, so it stays the node that it was"
+                );
+                Ok(false)
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    async fn join(&self, folder: &Path, seed: &Seed, token: &JoinToken) -> Result<(), BootError> {
+        if self.sets_up {
+            let check = ClockCheck { servers: seed.servers.clone(), authority: token.authority(), earliest: seed.made };
+            // If no server answers, joining fails as well, and says why.
+            let _ = check.correct().await;
+        }
+        fs::create_dir_all(folder).failing_to(format_args!("create {}", folder.display()))?;
+        let facts = Some(facts::measure(folder, seed)?);
+        let applicant = Applicant { identity: seed.node.clone().map(Identity::Node), facts };
+        icefield_client::join(&IdentityFolder::new(folder), &seed.servers, token, applicant).await?;
+        Ok(())
+    }
+
+    /// Puts a new identity in place of the old one, if there is one. The old folder is kept, because it may have volumes.
+    fn finish_replacing(&self) -> io::Result<()> {
+        let new = self.beside("joining");
+        if !IdentityFolder::new(&new).identity().exists() {
+            return Ok(());
+        }
+        if self.data.exists() {
+            let old = self.beside(&format!("before-{}", now().millis() / 1_000));
+            fs::rename(&self.data, &old).failing_to(format_args!("move {} aside", self.data.display()))?;
+            tracing::warn!("this machine is another node now; the folder of the earlier one is {}", old.display());
+        }
+        fs::rename(&new, &self.data).failing_to(format_args!("create {}", self.data.display()))
+    }
+
+    fn beside(&self, ending: &str) -> PathBuf {
+        self.data.with_added_extension(ending)
+    }
+
+    fn record_file(&self) -> PathBuf {
+        self.data.join("boot.json")
+    }
+
+    /// Reads the record. Without one, the identity alone decides what happens, so a damaged one is ignored.
+    fn record(&self) -> BootRecord {
+        let json = read_small(&self.record_file(), 4 << 10).ok().flatten();
+        json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,91 @@
+//! The machine's own settings that a seed gives. cloud-init may have made some of them already, and images without it have none.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::net::UdpSocket;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::process::Command;
+
+use icefield_client::write_secret;
+use icefield_spec::Name;
+
+use crate::seed::{HostKey, Network, Seed};
+use crate::system::{Failing as _, run};
+
+/// The file for systemd-networkd. Its name sorts before that of the images' file for DHCP.
+const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
+/// The file that changes the command of the serial console's login.
+const CONSOLE_FILE: &str = "/run/systemd/system/serial-getty@.service.d/icefield.conf";
+
+/// Makes the settings that need no cluster. Keys are written only if the seed `is_new`, so that a person can change them later.
+pub(super) fn before_joining(seed: &Seed, is_new: bool) -> io::Result<()> {
+    if let Some(node) = &seed.node {
+        set_host_name(node)?;
+    }
+    if is_new {
+        seed.host_key.as_ref().map_or(Ok(()), write_host_key).failing_to("write the host key")?;
+        authorize(&seed.authorized_keys).failing_to("let the seed's SSH keys log in")?;
+    }
+    if seed.console_shell {
+        open_console().failing_to("open the console")?;
+    }
+    seed.network.as_ref().map_or(Ok(()), configure).failing_to("give the machine its address")
+}
+
+pub(super) fn set_host_name(node: &Name) -> io::Result<()> {
+    rustix::system::sethostname(node.as_str().as_bytes()).failing_to("set the host name")?;
+    // The file keeps DHCP from changing the name. NixOS may have it read-only.
+    let line = format!("{node}\n");
+    if !fs::read_to_string("/etc/hostname").is_ok_and(|text| text == line) {
+        let _ = fs::write("/etc/hostname", line);
+    }
+    Ok(())
+}
+
+/// Writes the key. The SSH server reads it anew for each connection.
+fn write_host_key(key: &HostKey) -> io::Result<()> {
+    fs::create_dir_all("/etc/ssh")?;
+    write_secret(Path::new("/etc/ssh/ssh_host_ed25519_key"), key.private.as_bytes())?;
+    fs::write("/etc/ssh/ssh_host_ed25519_key.pub", format!("{}\n", key.public))
+}
+
+fn authorize(keys: &[String]) -> io::Result<()> {
+    const FILE: &str = "/root/.ssh/authorized_keys";
+    let known = fs::read_to_string(FILE).unwrap_or_default();
+    for key in keys.iter().filter(|key| !known.lines().any(|line| line == *key)) {
+        DirBuilder::new().recursive(true).mode(0o700).create("/root/.ssh")?;
+        let mut file = File::options().create(true).append(true).mode(0o600).open(FILE)?;
+        file.write_all(format!("\n{key}\n").as_bytes())?;
+        file.sync_all()?;
+    }
+    Ok(())
+}
+
+fn open_console() -> io::Result<()> {
+    let text = "[Service]\nExecStart=\nExecStart=-agetty --autologin root --keep-baud 115200 - $TERM\n";
+    if put(CONSOLE_FILE, text)? {
+        run(Command::new("systemctl").arg("daemon-reload"))?;
+        run(Command::new("systemctl").args(["--no-block", "try-restart", "serial-getty@*.service"]))?;
+    }
+    Ok(())
+}
+
+fn configure(network: &Network) -> io::Result<()> {
+    let has_address = UdpSocket::bind((network.address.addr(), 0)).is_ok();
+    if !has_address && put(NETWORK_FILE, &network.for_networkd())? {
+        // The next attempt begins anew if this one fails.
+        run(Command::new("systemctl").args(["restart", "systemd-networkd"]))
+            .inspect_err(|_| drop(fs::remove_file(NETWORK_FILE)))?;
+    }
+    Ok(())
+}
+
+/// Writes a file and its folders. Returns false if it has this text already.
+fn put(path: &str, text: &str) -> io::Result<bool> {
+    if fs::read_to_string(path).is_ok_and(|known| known == text) {
+        return Ok(false);
+    }
+    Path::new(path).parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(path, text).map(|()| true)
+}

@@ -1,0 +1,116 @@
+//! The places in which a machine finds its seed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use icefield_client::{Http, HttpOptions, read_body, write_secret};
+
+use super::{Boot, BootError};
+use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedFolder};
+use crate::system::{Failing as _, read_small};
+
+/// The time that the seed's server has to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sources of one machine.
+#[derive(Debug)]
+pub(super) struct SeedSources {
+    /// The credential that systemd got by SMBIOS or fw_cfg.
+    credential: Option<PathBuf>,
+    /// The file that cloud-init writes, and that keeps a fetched seed.
+    file: PathBuf,
+    /// The URL of the seed, and the seed's id at its end.
+    url: Option<(String, String)>,
+}
+
+impl SeedSources {
+    pub(super) fn of(boot: &Boot) -> Self {
+        let named = [Path::new("/proc/cmdline"), &boot.dmi.join("product_serial")]
+            .into_iter()
+            .find_map(|path| seed_url(&String::from_utf8(read_small(path, 64 << 10).ok()??).ok()?));
+        Self {
+            credential: boot.seed.is_none().then(|| Path::new("/run/credentials/@system").join(CREDENTIAL)),
+            file: boot.seed.clone().unwrap_or_else(|| SEED_FILE.into()),
+            url: named,
+        }
+    }
+
+    /// Returns the seed. It is fetched if cloud-init has not done that: there is none, or it gave up before the network came.
+    pub(super) async fn find(&self) -> Result<Seed, BootError> {
+        if let Some(seed) = self.credential.as_deref().map(read).transpose()?.flatten() {
+            return Ok(seed);
+        }
+        let kept = read(&self.file);
+        match &self.url {
+            Some((url, id)) if !matches!(&kept, Ok(Some(seed)) if seed.id == *id) => {
+                let seed = fetch(url).await.failing_to("fetch the seed")?;
+                let folder = self.file.parent().map_or(Ok(()), std::fs::create_dir_all);
+                folder
+                    .and_then(|()| write_secret(&self.file, seed.to_json().as_bytes()))
+                    .failing_to("keep the seed")?;
+                Ok(seed)
+            }
+            _ => kept?.ok_or(BootError::NoSeed),
+        }
+    }
+
+    /// Tells the seed's server that it need not hand out the seed any more. The server may be gone, so a failure is only logged.
+    pub(super) async fn report_joined(&self) {
+        let Some((url, _)) = &self.url else { return };
+        // The machine must not lose its seed in a power cut, once it cannot fetch it again.
+        let is_kept = std::fs::File::open(&self.file).and_then(|file| Ok(rustix::fs::syncfs(file)?)).is_ok();
+        let http = Http::new(HttpOptions::default(), None).client();
+        if is_kept && let Err(error) = http.delete(url).timeout(TIMEOUT).send().await {
+            tracing::warn!("the seed's server was not told that this machine has joined: {}", error.without_url());
+        }
+    }
+}
+
+fn read(path: &Path) -> io::Result<Option<Seed>> {
+    let seed = read_small(path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
+    seed.transpose().failing_to(format_args!("use the seed {}", path.display()))
+}
+
+async fn fetch(url: &str) -> io::Result<Seed> {
+    let http = Http::new(HttpOptions::default(), None).client();
+    let get = async {
+        let answer = http.get(format!("{url}{}", SeedFolder::JSON)).timeout(TIMEOUT).send().await?;
+        read_body(answer.error_for_status()?, Seed::LARGEST).await
+    };
+    // The URL is a secret.
+    let json = get.await.map_err(|error| io::Error::other(error.without_url()))?;
+    Seed::parse(&json).map_err(io::Error::other)
+}
+
+/// Returns the URL and the id in a text with [`Seed::boot_word`]; `None` if it has no URL of a seed.
+fn seed_url(text: &str) -> Option<(String, String)> {
+    let word = text
+        .split_whitespace()
+        .map(|word| word.trim_matches(['"', '\'']))
+        .find(|word| word.starts_with("ds=nocloud"))?;
+    let url = word.split(';').find_map(|part| part.strip_prefix("s=").or_else(|| part.strip_prefix("seedfrom=")))?;
+    let id = url.strip_prefix("http://")?.strip_suffix('/')?.rsplit_once('/')?.1;
+    Seed::is_id(id).then(|| (url.to_owned(), id.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::seed::tests::sample;
+
+    #[test]
+    fn the_url_is_found_among_other_words() {
+        let seed = sample(None, b"a");
+        let word = seed.boot_word("http://10.0.0.1:7780/");
+        let expected = Some((format!("http://10.0.0.1:7780/{}/", seed.id), seed.id.clone()));
+        for text in [format!("{word}\n"), format!("ro \"{word}\" quiet")] {
+            assert_eq!(seed_url(&text), expected);
+        }
+        for other in
+            ["", "ro quiet", "ds=nocloud", "ds=nocloud;s=http://host/of/another/tool/", "ds=nocloud;s=file:///seed/"]
+        {
+            assert_eq!(seed_url(other), None, "{other}");
+        }
+    }
+}

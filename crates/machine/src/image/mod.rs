@@ -1,0 +1,48 @@
+//! The images that the machines of a pool boot from.
+//!
+//! An image is a folder with `kernel`, `initrd` and `cmdline`, and with a disk unless its machines boot by network. NixOS makes its
+//! own; [`RootImage`] makes one of any other root file system.
+
+mod root;
+
+use std::fmt;
+
+pub use self::root::RootImage;
+
+/// The format of an image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Format {
+    /// The name by which people choose it.
+    pub name: &'static str,
+    /// The attribute of `system.build.images` in NixOS.
+    pub variant: &'static str,
+    /// The name of the disk's file; `None` for machines that boot by network.
+    pub disk: Option<&'static str>,
+}
+
+impl Format {
+    /// The format of QEMU, and of most private clouds.
+    pub const QCOW2: Self = Self::with_disk("qcow2", "qemu", "disk.qcow2");
+
+    /// All formats.
+    pub const ALL: [Self; 8] = [
+        Self::QCOW2,
+        Self::with_disk("raw", "raw", "disk.raw"),
+        Self::with_disk("amazon", "amazon", "disk.vhd"),
+        Self::with_disk("azure", "azure", "disk.vhd"),
+        Self::with_disk("google", "google-compute", "disk.tar.gz"),
+        Self::with_disk("openstack", "openstack", "disk.qcow2"),
+        Self::with_disk("vmware", "vmware", "disk.vmdk"),
+        Self { name: "netboot", variant: "kexec", disk: None },
+    ];
+
+    const fn with_disk(name: &'static str, variant: &'static str, disk: &'static str) -> Self {
+        Self { name, variant, disk: Some(disk) }
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}

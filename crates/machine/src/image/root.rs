@@ -1,0 +1,79 @@
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use super::Format;
+use crate::install::Unit;
+use crate::system::{Failing as _, run};
+
+/// The script that turns the inputs into an image.
+const ASSEMBLE: &str = include_str!("assemble.sh");
+
+/// The inputs of an image that is made of a root file system.
+#[derive(Debug, Clone, Copy)]
+pub struct RootImage<'a> {
+    /// The root file system: a tar archive, compressed or not, or a folder. It needs systemd, udev and a kernel with its initrd.
+    pub root: &'a Path,
+    /// The program `icefield` for the machines.
+    pub program: &'a Path,
+    /// The image's format.
+    pub format: Format,
+}
+
+impl RootImage<'_> {
+    /// Returns the hash of all inputs. Builds with equal hashes are interchangeable, though not equal byte for byte.
+    ///
+    /// # Errors
+    /// An input cannot be read.
+    pub fn derivation(&self) -> io::Result<[u8; 32]> {
+        let root = hash_of_root(self.root).failing_to(format_args!("read {}", self.root.display()))?;
+        let program =
+            File::open(self.program).and_then(hash_of).failing_to(format_args!("read {}", self.program.display()))?;
+        let mut all = blake3::Hasher::new();
+        all.update(root.as_bytes()).update(program.as_bytes());
+        all.update(format!("{}\0{ASSEMBLE}\0{}", self.format, Unit::of_image().text).as_bytes());
+        Ok(all.finalize().into())
+    }
+
+    /// Builds the image as the new folder `out`, and uses the empty folder `work` for that. It mounts nothing, runs no program of the
+    /// root file system, and needs no privileges.
+    ///
+    /// # Errors
+    /// A tool is missing, the root file system lacks something, or the build takes longer than `timeout`.
+    pub fn build(&self, work: &Path, out: &Path, timeout: Duration) -> io::Result<()> {
+        fs::create_dir(out)?;
+        fs::write(work.join("icefield-agent.service"), Unit::of_image().text)?;
+        fs::write(work.join("assemble.sh"), ASSEMBLE)?;
+        let mut command = Command::new("timeout");
+        // Without --foreground, Ctrl-C would not reach the script.
+        command.arg("--foreground").arg(timeout.as_secs().max(1).to_string());
+        command.args(["sh", "assemble.sh", self.format.name, self.format.disk.unwrap_or_default()]).current_dir(work);
+        for path in [self.root, self.program, out] {
+            command.arg(std::path::absolute(path)?);
+        }
+        run(&mut command).map(drop)
+    }
+}
+
+fn hash_of(from: impl io::Read) -> io::Result<blake3::Hash> {
+    Ok(blake3::Hasher::new().update_reader(from)?.finalize())
+}
+
+fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
+    match fs::metadata(root)? {
+        found if found.is_file() => hash_of(File::open(root)?),
+        found if found.is_dir() => {
+            // Times are left out, so that a copy of the folder is the same input.
+            let mut tar = Command::new("tar");
+            tar.args(["-c", "--sort=name", "--mtime=@0", "--numeric-owner", "--one-file-system", "-C"])
+                .arg(root)
+                .arg(".");
+            let mut tar = tar.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+            let hash = hash_of(tar.stdout.take().expect("it is piped"));
+            if tar.wait()?.success() { hash } else { Err(io::Error::other("tar cannot read all of it")) }
+        }
+        _ => Err(io::Error::other("it is neither an archive nor a folder")),
+    }
+}

@@ -1,0 +1,28 @@
+//! The program on an ordinary Linux machine with systemd: its installation and its replacement.
+//!
+//! Everything is a script for a [`Shell`], so it is the same on this machine and by SSH.
+
+mod plan;
+mod replace;
+mod shell;
+mod survey;
+mod unit;
+
+pub use self::plan::{FirstStart, Installation, Step};
+pub use self::replace::Replacement;
+pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
+pub use self::survey::{Program, Survey};
+pub use self::unit::Unit;
+
+/// The path of the installed program.
+pub const PROGRAM: &str = "/usr/local/bin/icefield";
+/// The path of a program that a package manager has installed.
+const PACKAGED: &str = "/usr/bin/icefield";
+/// The server's folder.
+pub const SERVER_DATA: &str = "/var/lib/icefield/server";
+/// The agent's folder.
+pub const AGENT_DATA: &str = "/var/lib/icefield/agent";
+/// The server's port.
+pub const SERVER_PORT: u16 = 7700;
+/// The port of the agent's API. The next one is that of its cache.
+pub const AGENT_PORT: u16 = 7701;

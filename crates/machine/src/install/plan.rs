@@ -1,0 +1,147 @@
+use std::net::IpAddr;
+use std::{fmt, io};
+
+use icefield_pki::JoinToken;
+use icefield_spec::Name;
+
+use super::unit::{SERVER_USER, first_start_file};
+use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Survey, Unit};
+
+/// The time that a server or an agent has to join, in seconds.
+const JOINING: u32 = 120;
+
+/// The parts of Icefield that a machine is to run.
+#[derive(Debug, Clone)]
+pub struct Installation {
+    /// The name of its server and of its node.
+    pub name: Name,
+    /// The address of both.
+    pub address: IpAddr,
+    /// True if it runs a server.
+    pub server: bool,
+    /// True if it runs an agent.
+    pub agent: bool,
+    /// The URLs of the cluster's servers, without spaces, `%` and `$`.
+    pub servers: Vec<String>,
+    /// The program.
+    pub program: Program,
+}
+
+/// One change of a machine. Each can be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Copies the program.
+    CopyProgram,
+    /// Creates the server's user.
+    CreateUser,
+    /// Writes a unit.
+    WriteUnit(Unit),
+    /// Starts the server, now and at every boot.
+    StartServer,
+    /// Starts the agent, now and at every boot.
+    StartAgent,
+}
+
+/// The order that a server or an agent gets for its first start only.
+#[derive(Debug)]
+pub enum FirstStart {
+    /// It forms a new cluster.
+    NewCluster,
+    /// It joins with this token.
+    Join(JoinToken),
+}
+
+impl Installation {
+    /// Returns the steps for a machine in the state `survey`.
+    pub fn steps(&self, survey: &Survey) -> Vec<Step> {
+        let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
+        // A program of a package manager is used where it is, so that upgrades of the package reach it.
+        let path = if is_same(&survey.packaged) && survey.installed.is_none() { PACKAGED } else { PROGRAM };
+        let mut steps = Vec::new();
+        if path == PROGRAM && !is_same(&survey.installed) {
+            steps.push(Step::CopyProgram);
+        }
+        if self.server {
+            let unit = Unit::of_server(path, &self.name, self.address);
+            steps.extend([Step::CreateUser, Step::WriteUnit(unit), Step::StartServer]);
+        }
+        if self.agent {
+            steps.extend([
+                Step::WriteUnit(Unit::of_agent(path, &self.name, self.address, &self.servers)),
+                Step::StartAgent,
+            ]);
+        }
+        steps
+    }
+
+    /// Takes a step. One that starts something for the first time needs `first`.
+    ///
+    /// # Errors
+    /// The machine cannot be reached, or the step fails there.
+    pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
+        match step {
+            Step::CopyProgram => self.program.stage(shell).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
+            Step::CreateUser => shell.run(&format!(
+                "id {SERVER_USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir {SERVER_DATA} --shell /bin/false {SERVER_USER}
+                install -d -m 711 /var/lib/icefield"
+            )),
+            Step::WriteUnit(unit) => shell.feed(&format!("cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path()), &unit.text),
+            Step::StartServer => {
+                let (settings, proof) = match first {
+                    None => (String::new(), "identity.pem"),
+                    Some(FirstStart::NewCluster) => ("FIRST_START=--new-cluster".into(), "admin-token"),
+                    Some(FirstStart::Join(token)) => {
+                        (format!("FIRST_START=--join {}\n{}", self.servers.join(","), variable(&token)), "identity.pem")
+                    }
+                };
+                shell.feed(&start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}")), &settings)
+            }
+            Step::StartAgent => {
+                let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
+                shell.feed(&start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem")), &settings)
+            }
+        }
+        .map(drop)
+    }
+}
+
+fn variable(token: &JoinToken) -> String {
+    format!("ICEFIELD_JOIN_TOKEN={}", token.reveal())
+}
+
+/// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists
+/// and the unit has run for a moment. A unit that ends before is stopped, and its log is the error.
+fn start(unit: &str, proof: &str) -> String {
+    let file = first_start_file(unit);
+    format!(
+        r#"trap 'rm -f {file}' EXIT
+        (umask 077; cat > {file})
+        systemctl daemon-reload
+        systemctl -q enable {unit}
+        since=$(date +%s)
+        systemctl restart {unit}
+        first=$(systemctl show -P MainPID {unit})
+        while [ "$first" != 0 ] && [ $(($(date +%s) - since)) -lt {JOINING} ]; do
+          [ -e {proof} ] && found=1
+          sleep 1
+          [ "$(systemctl show -P MainPID {unit})" = "$first" ] || break
+          [ -z "${{found:-}}" ] || exit 0
+        done
+        [ -e {proof} ] || systemctl -q disable --now {unit}
+        echo "{unit} has not come up:" >&2
+        journalctl -q -o cat -n 8 --since "@$since" _SYSTEMD_UNIT={unit}.service >&2
+        exit 1"#
+    )
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CopyProgram => write!(f, "copy the program to {PROGRAM}"),
+            Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
+            Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
+            Self::StartServer => write!(f, "start {}, now and at every boot", Unit::SERVER),
+            Self::StartAgent => write!(f, "start {}, now and at every boot", Unit::AGENT),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::str::FromStr;
+
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use crate::system::{Failing as _, run_with};
+
+/// The longest time for one script, in seconds. Copying the program over a slow line takes longest.
+const TIMEOUT: &str = "900";
+
+/// A machine that is reached by SSH.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SshTarget {
+    /// The user; `None` for that of SSH's own configuration.
+    pub user: Option<String>,
+    /// The host name or the address.
+    pub host: String,
+    /// The port; `None` for that of SSH's own configuration.
+    pub port: Option<u16>,
+}
+
+/// The error for a text that does not name a machine.
+#[derive(Debug, thiserror::Error)]
+#[error("write it like ssh://root@10.0.0.1, or ssh://anna@host:2222")]
+pub struct InvalidSshUrl;
+
+impl FromStr for SshTarget {
+    type Err = InvalidSshUrl;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSshUrl> {
+        let url = url::Url::parse(text).map_err(|_| InvalidSshUrl)?;
+        let is_plain = url.scheme() == "ssh" && url.password().is_none() && url.path().len() <= 1;
+        let host = url
+            .host_str()
+            .filter(|host| is_plain && !host.is_empty() && !host.starts_with('-'))
+            .ok_or(InvalidSshUrl)?;
+        let user = Some(url.username().to_owned()).filter(|user| !user.is_empty());
+        Ok(Self { user, host: host.trim_matches(['[', ']']).to_owned(), port: url.port() })
+    }
+}
+
+/// A way to run scripts as root on a machine. Another user needs `sudo` without a password.
+#[derive(Debug, Clone)]
+pub enum Shell {
+    /// On this machine.
+    Local,
+    /// On another one.
+    Ssh {
+        /// The SSH program with its options.
+        command: Vec<String>,
+        /// The machine.
+        target: SshTarget,
+    },
+}
+
+impl Shell {
+    /// Runs a script, and returns its output. Other users of both machines can see the script, so it must hold no secret.
+    ///
+    /// # Errors
+    /// The machine cannot be reached, or the script fails. The error has its messages.
+    pub fn run(&self, script: &str) -> io::Result<String> {
+        self.run_on(script, Stdio::null())
+    }
+
+    /// Runs a script with a text as its input, which may be a secret.
+    pub(super) fn feed(&self, script: &str, text: &str) -> io::Result<String> {
+        let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
+        input.write_all(text.as_bytes())?;
+        input.rewind()?;
+        self.run_on(script, input.into())
+    }
+
+    /// Runs a script with a file of this machine as its input.
+    pub(super) fn send(&self, script: &str, file: &Path) -> io::Result<String> {
+        self.run_on(script, File::open(file).failing_to(format_args!("read {}", file.display()))?.into())
+    }
+
+    fn run_on(&self, script: &str, input: Stdio) -> io::Result<String> {
+        let script = format!("PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; umask 022\n{script}");
+        let as_root =
+            format!(r#"s={}; [ "$(id -u)" = 0 ] && exec sh -ec "$s"; exec sudo -n sh -ec "$s""#, quoted(&script));
+        let mut command = Command::new("timeout");
+        command.args(["--foreground", TIMEOUT]);
+        match self {
+            Self::Local => command.args(["sh", "-c", &as_root]),
+            Self::Ssh { command: ssh, target } => {
+                command.args(ssh).args(["-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"]);
+                command.args(target.user.iter().flat_map(|user| ["-l", user]));
+                command.args(target.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
+                // The user's login shell may be any.
+                command.args(["--", &target.host, "sh", "-c", &quoted(&as_root)])
+            }
+        };
+        run_with(&mut command, input)
+    }
+}
+
+/// Returns a text as one word of the shell.
+pub(super) fn quoted(text: &str) -> String {
+    shlex::try_quote(text).expect("scripts have no null bytes").into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_url_becomes_an_option_of_ssh() {
+        let target: SshTarget = "ssh://anna@[fd00::1]:2222".parse().unwrap();
+        assert_eq!(target, SshTarget { user: Some("anna".into()), host: "fd00::1".into(), port: Some(2222) });
+        for text in
+            ["root@host", "ssh://-oProxyCommand=x", "ssh://a:secret@host", "ssh://host/path", "https://host", "ssh://"]
+        {
+            assert!(text.parse::<SshTarget>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use data_encoding::HEXLOWER;
+use ring::digest::{Context, SHA256};
+
+use super::replace::TIMER;
+use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit};
+use crate::system::Failing as _;
+
+/// The program that is to be installed.
+#[derive(Debug, Clone)]
+pub struct Program {
+    /// Its file on this machine.
+    pub path: PathBuf,
+    /// The hash of the file, as `sha256sum` shows it.
+    pub sha256: String,
+}
+
+impl Program {
+    /// Reads the program in a file.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let hash = || {
+            if !path.metadata()?.is_file() {
+                return Err(io::Error::other("it is not a file"));
+            }
+            let (mut file, mut hash, mut piece) = (File::open(path)?, Context::new(&SHA256), vec![0; 256 << 10]);
+            loop {
+                match file.read(&mut piece)? {
+                    0 => return Ok(HEXLOWER.encode(hash.finish().as_ref())),
+                    read => hash.update(&piece[..read]),
+                }
+            }
+        };
+        Ok(Self { path: path.to_owned(), sha256: hash().failing_to(format_args!("read {}", path.display()))? })
+    }
+
+    /// Copies the program beside [`PROGRAM`] with the ending `.new`, and checks that it is whole and runs there.
+    pub(super) fn stage(&self, shell: &Shell) -> io::Result<()> {
+        let script = format!(
+            r#"mkdir -p "$(dirname {PROGRAM})"; rm -f {PROGRAM}.new; cat > {PROGRAM}.new; chmod 755 {PROGRAM}.new; sync {PROGRAM}.new
+            fail() {{ rm -f {PROGRAM}.new; echo "$1" >&2; exit 1; }}
+            echo '{}  {PROGRAM}.new' | sha256sum -c --status || fail 'the program has arrived damaged'
+            timeout 60 {PROGRAM}.new --version | grep -q '^icefield ' || fail 'the program does not run there; ./dist builds a static one'"#,
+            self.sha256
+        );
+        shell.send(&script, &self.path).map(drop)
+    }
+}
+
+/// The state of a machine before anything is installed or replaced.
+#[derive(Debug, Clone, Default)]
+pub struct Survey {
+    /// The first part of its host name.
+    pub host_name: String,
+    /// Its addresses, without those of loopback, links and bridges of containers.
+    pub addresses: Vec<IpAddr>,
+    /// True if systemd runs it, and its units can be changed. NixOS does not allow that.
+    pub has_systemd: bool,
+    /// The hash of [`PROGRAM`], if it exists.
+    pub installed: Option<String>,
+    /// The hash of the program of a package manager, if there is one.
+    pub packaged: Option<String>,
+    /// The units that run [`PROGRAM`].
+    pub units: Vec<&'static str>,
+    /// The name of the server that has joined from this machine; empty if its unit does not tell.
+    pub server: Option<String>,
+    /// The name of the node that has joined from this machine; empty if its unit does not tell.
+    pub node: Option<String>,
+    /// True if an upgrade is neither confirmed nor undone yet.
+    pub is_upgrading: bool,
+}
+
+impl Survey {
+    /// Looks at a machine, and changes nothing.
+    ///
+    /// # Errors
+    /// It cannot be reached, or not as root.
+    pub fn of(shell: &Shell) -> io::Result<Self> {
+        let (server, agent) = (Unit::SERVER, Unit::AGENT);
+        let output = shell.run(&format!(
+            r#"set +e
+            command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null; }}
+            echo "host=$(uname -n)"
+            echo "addresses=$(ip -o addr show scope global | awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield)/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
+            [ -d /run/systemd/system ] && [ ! -e /etc/NIXOS ] && echo systemd=
+            [ -f {PROGRAM} ] && echo "installed=$(sha256sum < {PROGRAM} | cut -c -64)"
+            [ -f {PACKAGED} ] && echo "packaged=$(sha256sum < {PACKAGED} | cut -c -64)"
+            for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
+            [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
+            [ -f {AGENT_DATA}/identity.pem ] && echo "node=$(command_of {agent} | sed -n 's/.* --node \([a-z0-9-]*\) .*/\1/p')"
+            systemctl -q is-active {TIMER}.timer 2>/dev/null && echo upgrading=
+            true"#
+        ))?;
+        let facts: BTreeMap<&str, &str> = output.lines().filter_map(|line| line.split_once('=')).collect();
+        let text = |key: &str| facts.get(key).map(|value| (*value).to_owned());
+        let addresses = facts.get("addresses").into_iter().flat_map(|line| line.split(' '));
+        Ok(Self {
+            host_name: text("host").unwrap_or_default().split('.').next().unwrap_or_default().to_lowercase(),
+            addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
+            has_systemd: facts.contains_key("systemd"),
+            installed: text("installed"),
+            packaged: text("packaged"),
+            units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),
+            server: text("server"),
+            node: text("node"),
+            is_upgrading: facts.contains_key("upgrading"),
+        })
+    }
+
+    /// Returns the address for the cluster's traffic: the only private one of IPv4, or else the only one of IPv4 or at all. Returns
+    /// `None` if a person has to choose.
+    pub fn address(&self) -> Option<IpAddr> {
+        let kinds: [fn(&IpAddr) -> bool; 3] =
+            [|address| matches!(address, IpAddr::V4(v4) if v4.is_private()), IpAddr::is_ipv4, |_| true];
+        let mut lists =
+            kinds.into_iter().map(|is_kind| self.addresses.iter().copied().filter(is_kind).collect::<Vec<_>>());
+        lists.find(|list| !list.is_empty()).filter(|list| list.len() == 1).map(|list| list[0])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_chosen_only_if_there_is_no_doubt() {
+        let choose = |all: &[&str]| {
+            let survey =
+                Survey { addresses: all.iter().map(|one| one.parse().unwrap()).collect(), ..Survey::default() };
+            survey.address().map(|address| address.to_string())
+        };
+        assert_eq!(choose(&["203.0.113.9", "10.0.0.2", "2001:db8::1"]).as_deref(), Some("10.0.0.2"));
+        assert_eq!(choose(&["203.0.113.9", "2001:db8::1"]).as_deref(), Some("203.0.113.9"));
+        assert_eq!((choose(&["10.0.0.2", "192.168.1.2", "203.0.113.9"]), choose(&[])), (None, None));
+    }
+}

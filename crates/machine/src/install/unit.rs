@@ -1,0 +1,131 @@
+use std::net::{IpAddr, SocketAddr};
+
+use icefield_spec::Name;
+
+use super::{AGENT_DATA, AGENT_PORT, PROGRAM, SERVER_DATA, SERVER_PORT};
+
+/// The user that the server runs as.
+pub(super) const SERVER_USER: &str = "icefield-server";
+
+/// A server needs its folder and its port, and nothing else of the machine.
+const SERVER_SETTINGS: &str = "\
+# A server that was removed from the cluster exits with 5.
+RestartPreventExitStatus=5
+StateDirectory=icefield/server
+StateDirectoryMode=0700
+UMask=0077
+# Its memory holds keys.
+LimitCORE=0
+CapabilityBoundingSet=
+LockPersonality=yes
+MemoryDenyWriteExecute=yes
+NoNewPrivileges=yes
+PrivateDevices=yes
+PrivateTmp=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHome=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectProc=invisible
+ProtectSystem=strict
+RemoveIPC=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+";
+
+/// An agent cannot be confined like a server: its replicas would inherit that.
+const AGENT_SETTINGS: &str = "\
+# The users of services pass through it to their own folders.
+StateDirectory=icefield
+StateDirectoryMode=0711
+# Its memory holds keys and secrets. Services can raise the limit for themselves.
+LimitCORE=0:infinity
+# Replicas keep running while the agent is replaced.
+KillMode=process
+Delegate=yes
+";
+
+const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target";
+
+/// A unit of systemd for a server or an agent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unit {
+    /// Its name, without `.service`.
+    pub name: &'static str,
+    /// The content of its file.
+    pub text: String,
+}
+
+impl Unit {
+    /// The name of the server's unit.
+    pub const SERVER: &str = "icefield-server";
+    /// The name of the agent's unit.
+    pub const AGENT: &str = "icefield-agent";
+
+    pub(super) fn of_server(program: &str, name: &Name, address: IpAddr) -> Self {
+        let listen = SocketAddr::new(address, SERVER_PORT);
+        let command = format!("{program} server --name {name} --listen {listen} --data {SERVER_DATA} $FIRST_START");
+        Self::new(Self::SERVER, ONLINE, &command, &format!("User={SERVER_USER}\n{SERVER_SETTINGS}"))
+    }
+
+    /// Creates the unit of an agent. `servers` are URLs without spaces, `%` and `$`.
+    pub(super) fn of_agent(program: &str, name: &Name, address: IpAddr, servers: &[String]) -> Self {
+        let (api, cache) = (SocketAddr::new(address, AGENT_PORT), SocketAddr::new(address, AGENT_PORT + 1));
+        let command = format!(
+            "{program} agent --node {name} --address {address} --listen {api} --cache-listen {cache} --data {AGENT_DATA} --server {}",
+            servers.join(",")
+        );
+        Self::new(Self::AGENT, ONLINE, &command, AGENT_SETTINGS)
+    }
+
+    /// Creates the unit of an agent that gets its identity at boot. It waits for the network by itself.
+    pub(crate) fn of_image() -> Self {
+        Self::new(
+            Self::AGENT,
+            "After=network.target cloud-config.target",
+            &format!("{PROGRAM} machine join"),
+            AGENT_SETTINGS,
+        )
+    }
+
+    fn new(name: &'static str, order: &str, command: &str, settings: &str) -> Self {
+        let (role, first_start) = (name.trim_start_matches("icefield-"), first_start_file(name));
+        let text = format!(
+            "\
+# Written by Icefield. `systemctl edit {name}` keeps your changes apart from this file.
+[Unit]
+Description=Icefield {role}
+{order}
+StartLimitIntervalSec=0
+
+[Service]
+EnvironmentFile=-{first_start}
+ExecStart={command}
+Restart=always
+RestartSec=1s
+{settings}
+[Install]
+WantedBy=multi-user.target
+"
+        );
+        Self { name, text }
+    }
+
+    /// Returns the path of its file.
+    pub fn path(&self) -> String {
+        format!("/etc/systemd/system/{}.service", self.name)
+    }
+}
+
+/// Returns the path of the file with what only a unit's first start needs: the order to form a cluster, or a join token. A
+/// machine that has lost its folder must not form a second cluster at its next boot, so the file is never on a disk.
+pub(super) fn first_start_file(unit: &str) -> String {
+    format!("/run/{unit}.first-start")
+}

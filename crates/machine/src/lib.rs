@@ -1,0 +1,20 @@
+//! Machines, from an image or an ordinary Linux to nodes of a cluster.
+//!
+//! All machines of a pool boot the same image, which has neither a name nor a secret. Each gets those at boot, as its *seed*.
+//!
+//! | module | runs on | purpose |
+//! |---|---|---|
+//! | [`image`] | the operator's computer | the formats of images, and images made of any root file system |
+//! | [`seed`] | the operator's computer | seeds, their forms for cloud-init and systemd, and a server for them |
+//! | [`boot`] | each machine | finds the seed, sets the machine up by it, and joins the cluster |
+//! | [`local`] | the operator's computer | virtual machines in QEMU, and their network |
+//! | [`install`] | the operator's computer | installs and upgrades the program on an ordinary Linux, here or by SSH |
+//!
+//! NixOS images are built by `icefield-nix`. This crate knows nothing of Nix, of the servers' state, or of what an agent does.
+
+pub mod boot;
+pub mod image;
+pub mod install;
+pub mod local;
+pub mod seed;
+mod system;

@@ -1,0 +1,108 @@
+use std::io;
+use std::net::Ipv4Addr;
+use std::process::Command;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::system::{Failing as _, run};
+
+/// The network of this computer's machines: the bridge `icefieldN` with the addresses 10.77.N.0/24.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bridge {
+    number: u8,
+}
+
+impl Bridge {
+    /// The last bytes of the addresses that machines can have.
+    pub const SLOTS: std::ops::RangeInclusive<u8> = 11..=254;
+
+    /// Creates a bridge whose network no route of this computer leads into yet.
+    ///
+    /// # Errors
+    /// This process may not change the network, or all such networks are in use.
+    pub fn create() -> io::Result<Self> {
+        for bridge in (0..=u8::MAX).map(|number| Self { number }) {
+            let network = bridge.address(0).to_string();
+            let (within, around) =
+                (ip(&["route", "show", "root", &network])?, ip(&["route", "show", "match", &network])?);
+            // A route for all of 10/8, as of a VPN, leaves no other choice.
+            let is_narrow = |route: &str| {
+                route.split(' ').next().and_then(|to| to.parse::<Ipv4Net>().ok()).is_some_and(|to| to.prefix_len() > 16)
+            };
+            if within.is_empty() && !around.lines().any(is_narrow) && !exists(&bridge.name()) {
+                return bridge.bring_up().map(|()| bridge);
+            }
+        }
+        Err(io::Error::other("all networks of 10.77.0.0/16 are in use on this computer"))
+    }
+
+    /// Creates the bridge again if it is gone, as after a reboot.
+    ///
+    /// # Errors
+    /// This process may not change the network.
+    pub fn bring_up(self) -> io::Result<()> {
+        let name = self.name();
+        if !exists(&name) {
+            // Without an address of its own, a bridge takes that of a port, and changes it when the port goes.
+            ip(&["link", "add", &name, "address", &self.mac(1), "type", "bridge"])?;
+        }
+        ip(&["address", "replace", &self.address(1).to_string(), "dev", &name])?;
+        ip(&["link", "set", &name, "up"]).map(drop)
+    }
+
+    /// Deletes the bridge.
+    ///
+    /// # Errors
+    /// This process may not change the network.
+    pub fn delete(self) -> io::Result<()> {
+        delete(&self.name())
+    }
+
+    /// Returns the address of this computer.
+    pub const fn host(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 77, self.number, 1)
+    }
+
+    /// Returns the address of the machine in a slot.
+    pub const fn address(self, slot: u8) -> Ipv4Net {
+        Ipv4Net::new_assert(Ipv4Addr::new(10, 77, self.number, slot), 24)
+    }
+
+    pub(super) fn mac(self, slot: u8) -> String {
+        format!("52:54:00:4d:{:02x}:{slot:02x}", self.number)
+    }
+
+    /// Creates the port for the machine in a slot, and returns its name.
+    pub(super) fn plug(self, slot: u8) -> io::Result<String> {
+        let port = self.port(slot);
+        if !exists(&port) {
+            ip(&["tuntap", "add", &port, "mode", "tap"])?;
+        }
+        ip(&["link", "set", &port, "master", &self.name(), "up"]).map(|_| port)
+    }
+
+    pub(super) fn unplug(self, slot: u8) -> io::Result<()> {
+        delete(&self.port(slot))
+    }
+
+    fn name(self) -> String {
+        format!("icefield{}", self.number)
+    }
+
+    fn port(self, slot: u8) -> String {
+        format!("icefield{}-{slot}", self.number)
+    }
+}
+
+fn exists(link: &str) -> bool {
+    ip(&["link", "show", "dev", link]).is_ok()
+}
+
+fn delete(link: &str) -> io::Result<()> {
+    if exists(link) { ip(&["link", "delete", link]).map(drop) } else { Ok(()) }
+}
+
+fn ip(arguments: &[&str]) -> io::Result<String> {
+    run(Command::new("ip").args(arguments)).failing_to(format_args!("run `ip {}`", arguments.join(" ")))
+}

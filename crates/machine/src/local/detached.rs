@@ -1,0 +1,87 @@
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use procfs::process::Process;
+use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
+
+use crate::system::{Failing as _, read_small, tail};
+
+/// A process that outlives the command that started it. Its files are `NAME.process` and `NAME.log` in a folder.
+#[derive(Debug, Clone)]
+pub struct Detached {
+    files: PathBuf,
+}
+
+/// The identity of a process. Its id alone may be another's by now.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ProcessIdentity {
+    pid: i32,
+    /// The time of its start, in ticks since the boot.
+    started: u64,
+    boot: String,
+}
+
+impl ProcessIdentity {
+    fn of_living(pid: i32) -> Option<Self> {
+        let stat = Process::new(pid).ok()?.stat().ok().filter(|stat| stat.state != 'Z')?;
+        Some(Self { pid, started: stat.starttime, boot: procfs::sys::kernel::random::boot_id().ok()? })
+    }
+}
+
+impl Detached {
+    /// Stands for the process `name` of a folder, whether it runs or not.
+    pub fn new(folder: &Path, name: &str) -> Self {
+        Self { files: folder.join(name) }
+    }
+
+    /// Returns its process id; `None` if it does not run.
+    pub fn pid(&self) -> Option<i32> {
+        let json = read_small(&self.files.with_added_extension("process"), 1 << 10).ok()??;
+        let recorded: ProcessIdentity = serde_json::from_slice(&json).ok()?;
+        (ProcessIdentity::of_living(recorded.pid)? == recorded).then_some(recorded.pid)
+    }
+
+    /// Starts it, unless it runs.
+    ///
+    /// # Errors
+    /// It cannot be started, or has ended at once.
+    pub fn start(&self, command: &mut Command) -> io::Result<()> {
+        if self.pid().is_some() {
+            return Ok(());
+        }
+        let log = File::create(self.files.with_added_extension("log"))?;
+        // In a process group of its own, it does not get the Ctrl-C and the hangup of this terminal.
+        let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn();
+        let child = child.failing_to(format_args!("start {}", command.get_program().display()))?;
+        let identity = ProcessIdentity::of_living(Pid::from_child(&child).as_raw_nonzero().get());
+        let identity = identity.ok_or_else(|| io::Error::other(self.last_words()))?;
+        fs::write(self.files.with_added_extension("process"), serde_json::to_vec(&identity)?)
+    }
+
+    /// Kills it, and waits until it has ended.
+    ///
+    /// # Errors
+    /// It may not be killed, or does not end.
+    pub fn kill(&self) -> io::Result<()> {
+        let Some(pid) = self.pid().and_then(Pid::from_raw) else { return Ok(()) };
+        kill_process(pid, Signal::KILL).failing_to(format_args!("end process {}", pid.as_raw_nonzero()))?;
+        let began = Instant::now();
+        while self.pid().is_some() {
+            if began.elapsed() > Duration::from_secs(30) {
+                return Err(io::Error::other(format!("process {} does not end", pid.as_raw_nonzero())));
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    /// Returns the end of its output.
+    pub fn last_words(&self) -> String {
+        File::open(self.files.with_added_extension("log")).and_then(|log| tail(&log, 2 << 10)).unwrap_or_default()
+    }
+}

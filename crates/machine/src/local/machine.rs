@@ -1,0 +1,155 @@
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use icefield_spec::{Bytes, Name};
+use serde::{Deserialize, Serialize};
+
+use super::qemu::{self, CONSOLE, CONSOLE_LOG, DISK};
+use super::{Bridge, Detached};
+use crate::seed::SeedFolder;
+use crate::system::{Failing as _, read_small, run, tail};
+
+/// The file with a machine's settings. It is written last, so a folder without it is no machine.
+const SETTINGS: &str = "machine.json";
+
+/// The way in which a virtual machine gets its seed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SeedForm {
+    /// A volume with the label `CIDATA`, for cloud-init.
+    Volume,
+    /// A URL on the kernel's command line.
+    Kernel,
+    /// A URL as the DMI serial number.
+    Serial,
+    /// A credential of systemd in an SMBIOS string.
+    Smbios,
+    /// A credential of systemd in QEMU's firmware configuration.
+    FwCfg,
+}
+
+impl SeedForm {
+    /// Returns true if the machine fetches its seed from a server.
+    pub const fn is_fetched(self) -> bool {
+        matches!(self, Self::Kernel | Self::Serial)
+    }
+}
+
+/// The hardware of a virtual machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineSettings {
+    /// Its pool.
+    pub pool: Name,
+    /// The folder of its image, which must stay as long as the machine does.
+    pub image: PathBuf,
+    /// Its network.
+    pub bridge: Bridge,
+    /// Its place in the network.
+    pub slot: u8,
+    /// The number of its processors.
+    pub cores: u64,
+    /// The size of its memory.
+    pub memory: Bytes,
+    /// The size of its disk. Only what it writes takes space.
+    pub disk: Bytes,
+    /// The way in which it gets its seed.
+    pub form: SeedForm,
+    /// True if it is emulated even where KVM exists.
+    pub emulated: bool,
+    /// Further arguments for QEMU.
+    pub arguments: Vec<String>,
+}
+
+/// A virtual machine on this computer, with a folder of its own. It may be off.
+#[derive(Debug, Clone)]
+pub struct LocalMachine {
+    /// The name of its node.
+    pub name: Name,
+    /// Its hardware.
+    pub settings: MachineSettings,
+    pub(super) folder: PathBuf,
+}
+
+impl LocalMachine {
+    /// Creates a machine in the folder `all`, with a disk that holds only its differences from the image.
+    ///
+    /// # Errors
+    /// The disk is smaller than the image, or cannot be written.
+    pub fn create(all: &Path, name: Name, settings: MachineSettings) -> io::Result<Self> {
+        let folder = all.join(name.as_str());
+        fs::create_dir_all(&folder)?;
+        let mut command = Command::new("qemu-img");
+        command.args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"]).arg(settings.image.join("disk.qcow2"));
+        run(command.arg(DISK).current_dir(&folder)).failing_to("create a disk")?;
+        let mut command = Command::new("qemu-img");
+        command.args(["resize", "-q", DISK, &settings.disk.get().next_multiple_of(1 << 20).to_string()]);
+        run(command.current_dir(&folder))
+            .failing_to(format_args!("make a disk of {}, which must hold the image", settings.disk))?;
+        icefield_client::write_secret(&folder.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;
+        Ok(Self { name, settings, folder })
+    }
+
+    /// Returns the machines in the folder `all`, in the order of their addresses.
+    ///
+    /// # Errors
+    /// One of them cannot be read.
+    pub fn all(all: &Path) -> io::Result<Vec<Self>> {
+        let mut machines = Vec::new();
+        for folder in fs::read_dir(all).into_iter().flatten().flatten().map(|entry| entry.path()) {
+            let name = folder.file_name().and_then(|name| Name::new(name.to_str()?).ok());
+            if let Some((name, json)) = name.zip(read_small(&folder.join(SETTINGS), 1 << 20)?) {
+                let settings = serde_json::from_slice(&json)
+                    .failing_to(format_args!("read the settings in {}", folder.display()))?;
+                machines.push(Self { name, settings, folder });
+            }
+        }
+        machines.sort_by_key(|machine| machine.settings.slot);
+        Ok(machines)
+    }
+
+    /// Returns its emulator. Killing that cuts the machine's power.
+    pub fn process(&self) -> Detached {
+        Detached::new(&self.folder, "qemu")
+    }
+
+    /// Switches it on, unless it runs. `seeds` has its seed, and `url` is where they are served.
+    ///
+    /// # Errors
+    /// Its network or QEMU cannot be started.
+    pub fn start(&self, seeds: &SeedFolder, url: &str) -> io::Result<()> {
+        if self.process().pid().is_some() {
+            return Ok(());
+        }
+        let port = self.settings.bridge.plug(self.settings.slot)?;
+        self.process().start(qemu::command(self, &port, seeds, url)?.current_dir(&self.folder))
+    }
+
+    /// Switches it off, and deletes it with its disk.
+    ///
+    /// # Errors
+    /// Something of it stays.
+    pub fn destroy(&self) -> io::Result<()> {
+        self.process().kill()?;
+        self.settings.bridge.unplug(self.settings.slot)?;
+        fs::remove_dir_all(&self.folder).failing_to(format_args!("delete {}", self.folder.display()))
+    }
+
+    /// Returns the last `most` bytes that it has written to its serial console since it was switched on.
+    pub fn console_log(&self, most: u64) -> String {
+        File::open(self.folder.join(CONSOLE_LOG)).and_then(|log| tail(&log, most)).unwrap_or_default()
+    }
+
+    /// Connects to its serial console.
+    ///
+    /// # Errors
+    /// It is off.
+    pub fn console(&self) -> io::Result<UnixStream> {
+        // The path of a socket has at most 107 bytes.
+        let folder = File::open(&self.folder)?;
+        UnixStream::connect(format!("/proc/self/fd/{}/{CONSOLE}", folder.as_raw_fd()))
+    }
+}

@@ -1,0 +1,79 @@
+//! The command line of QEMU. Paths in it are relative to the machine's folder.
+
+use std::fs::{self, File};
+use std::io;
+use std::process::Command;
+
+use data_encoding::BASE64;
+use icefield_client::write_secret;
+
+use super::{LocalMachine, SeedForm};
+use crate::seed::{CREDENTIAL, SeedFolder};
+
+pub(super) const DISK: &str = "disk.qcow2";
+pub(super) const CONSOLE: &str = "console.sock";
+pub(super) const CONSOLE_LOG: &str = "console.log";
+/// The file with the seed in the form that QEMU hands over, so that no token is on its command line.
+const HANDED_OVER: &str = "seed";
+
+/// Returns the command for a machine whose second interface is the tap device `port`.
+pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, url: &str) -> io::Result<Command> {
+    let (name, settings) = (&machine.name, &machine.settings);
+    let seed = seeds.read(name.as_str())?.ok_or_else(|| io::Error::other(format!("the seed of {name} is gone")))?;
+    let has_kvm = !settings.emulated && File::options().read(true).write(true).open("/dev/kvm").is_ok();
+    let mut command = Command::new("qemu-system-x86_64");
+    command.args(["-name", name.as_str(), "-nodefaults", "-no-user-config", "-display", "none"]);
+    command.args(if has_kvm {
+        ["-accel", "kvm", "-cpu", "host"]
+    } else {
+        ["-accel", "tcg,tb-size=256", "-cpu", "qemu64"]
+    });
+    command.args(["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny"]);
+    command.args(["-smp", &settings.cores.to_string(), "-m", &format!("{}M", settings.memory.get() >> 20)]);
+    // GRUB does not start a kernel on a BIOS machine without a graphics card.
+    command.args(["-vga", "std"]);
+    command.args(["-uuid", &uuid(&seed.instance_id()), "-device", "virtio-rng-pci"]);
+    command.args(["-chardev", &format!("socket,id=console,path={CONSOLE},server=on,wait=off,logfile={CONSOLE_LOG}")]);
+    command.args([
+        "-serial",
+        "chardev:console",
+        "-drive",
+        &format!("if=virtio,format=qcow2,discard=unmap,file={DISK}"),
+    ]);
+    command.args(["-netdev", "user,id=out,ipv6=off", "-device", "virtio-net-pci,netdev=out,romfile="]);
+    command.args(["-netdev", &format!("tap,id=cluster,ifname={port},script=no,downscript=no")]);
+    command.args([
+        "-device",
+        &format!("virtio-net-pci,netdev=cluster,romfile=,mac={}", settings.bridge.mac(settings.slot)),
+    ]);
+    let hand_over = |content: &[u8]| write_secret(&machine.folder.join(HANDED_OVER), content);
+    match settings.form {
+        SeedForm::Volume => {
+            hand_over(&fs::read(seeds.path().join(name.as_str()).join(SeedFolder::VOLUME))?)?;
+            command.args(["-drive", &format!("if=virtio,format=raw,readonly=on,file={HANDED_OVER}")])
+        }
+        SeedForm::Kernel => {
+            let options = fs::read_to_string(settings.image.join("cmdline"))?;
+            command.arg("-kernel").arg(settings.image.join("kernel")).arg("-initrd").arg(settings.image.join("initrd"));
+            command.args(["-append", &format!("{} {}", options.trim(), seed.boot_word(url))])
+        }
+        SeedForm::Serial => command.args(["-smbios", &format!("type=1,serial={}", seed.boot_word(url))]),
+        SeedForm::Smbios => {
+            let encoded = BASE64.encode(seed.to_json().as_bytes());
+            hand_over(format!("io.systemd.credential.binary:{CREDENTIAL}={encoded}").as_bytes())?;
+            command.args(["-smbios", &format!("type=11,path={HANDED_OVER}")])
+        }
+        SeedForm::FwCfg => {
+            hand_over(seed.to_json().as_bytes())?;
+            command.args(["-fw_cfg", &format!("name=opt/io.systemd.credentials/{CREDENTIAL},file={HANDED_OVER}")])
+        }
+    };
+    command.args(&settings.arguments);
+    Ok(command)
+}
+
+/// Returns a UUID that is the same for the same text.
+fn uuid(text: &str) -> String {
+    let digits = blake3::hash(text.as_bytes()).to_hex();
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &digits[part]).join("-")
+}

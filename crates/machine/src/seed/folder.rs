@@ -1,0 +1,134 @@
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use super::Seed;
+use super::nocloud::Delivery;
+use crate::system::{Failing as _, read_small};
+
+/// A folder with seeds, which only its owner can read.
+///
+/// ```text
+/// known_hosts             the host keys of all machines, for SSH
+/// NAME/seed.json          the seed, also for the credential of systemd
+/// NAME/user-data          the seed for a cloud
+/// NAME/cidata.img         the seed as a volume
+/// NAME/boot-word          the seed's URL, for the kernel's command line or the DMI serial number
+/// NAME/spent              exists once the machine has joined by that URL
+/// ```
+#[derive(Debug, Clone)]
+pub struct SeedFolder {
+    path: PathBuf,
+}
+
+impl SeedFolder {
+    /// The file with a seed's JSON.
+    pub const JSON: &str = "seed.json";
+    /// The file with a seed's volume.
+    pub const VOLUME: &str = "cidata.img";
+    const SPENT: &str = "spent";
+
+    /// Uses the seeds in the folder `path`, which need not exist yet.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into() }
+    }
+
+    /// Returns the folder itself.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns true if there is a seed of this name.
+    pub fn has(&self, name: &str) -> bool {
+        self.path.join(name).exists()
+    }
+
+    /// Writes a seed in all its forms, or nothing of it. `url` is that of the server that will hand it out, if there is one.
+    ///
+    /// # Errors
+    /// The seed is too large, there is one of this name already, or a file cannot be written.
+    pub fn write(&self, name: &str, seed: &Seed, url: Option<&str>) -> io::Result<()> {
+        let json = seed.to_json();
+        if json.len() > Seed::LARGEST {
+            return Err(io::Error::other(format!("a seed has at most {} bytes; use fewer SSH keys", Seed::LARGEST)));
+        }
+        let write = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+            let draft = tempfile::Builder::new().prefix(".").permissions(private()).tempdir_in(&self.path)?;
+            let put = |file: &str, content: &[u8]| {
+                File::options()
+                    .write(true)
+                    .create_new(true)
+                    .mode(0o600)
+                    .open(draft.path().join(file))?
+                    .write_all(content)
+            };
+            put(Self::JSON, json.as_bytes())?;
+            put("user-data", seed.nocloud_file("user-data", Delivery::Attached).unwrap_or_default().as_bytes())?;
+            put(Self::VOLUME, &seed.volume()?)?;
+            if let Some(url) = url {
+                put("boot-word", format!("{}\n", seed.boot_word(url)).as_bytes())?;
+            }
+            fs::rename(draft.path(), self.path.join(name))?;
+            let _ = draft.keep();
+            self.note_host_key(name, seed)
+        };
+        write().failing_to(format_args!("write the seed {}", self.path.join(name).display()))
+    }
+
+    fn note_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
+        let Some(key) = &seed.host_key else { return Ok(()) };
+        let address = seed.network.as_ref().map(|network| format!(",{}", network.address.addr())).unwrap_or_default();
+        let mut file = File::options().create(true).append(true).open(self.path.join("known_hosts"))?;
+        file.write_all(format!("{name}{address} {}\n", key.public).as_bytes())
+    }
+
+    /// Deletes a seed and its line in `known_hosts`, if there is one of this name.
+    ///
+    /// # Errors
+    /// It cannot be deleted.
+    pub fn remove(&self, name: &str) -> io::Result<()> {
+        let hosts = self.path.join("known_hosts");
+        if let Ok(text) = fs::read_to_string(&hosts) {
+            let others = text.split_inclusive('\n').filter(|line| line.split([',', ' ']).next() != Some(name));
+            fs::write(&hosts, others.collect::<String>())?;
+        }
+        if self.has(name) { fs::remove_dir_all(self.path.join(name)) } else { Ok(()) }
+    }
+
+    /// Reads a seed; `None` if there is none of this name.
+    ///
+    /// # Errors
+    /// It cannot be read, or is not valid.
+    pub fn read(&self, name: &str) -> io::Result<Option<Seed>> {
+        let path = self.path.join(name).join(Self::JSON);
+        let seed = read_small(&path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
+        seed.transpose().failing_to(format_args!("use {}", path.display()))
+    }
+
+    /// Returns the names of all seeds.
+    ///
+    /// # Errors
+    /// The folder cannot be read.
+    pub fn names(&self) -> io::Result<Vec<String>> {
+        let entries = fs::read_dir(&self.path).failing_to(format_args!("read {}", self.path.display()))?;
+        let folders = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        Ok(folders
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| !name.starts_with('.'))
+            .collect())
+    }
+
+    pub(super) fn is_spent(&self, name: &str) -> bool {
+        self.path.join(name).join(Self::SPENT).exists()
+    }
+
+    pub(super) fn spend(&self, name: &str) -> io::Result<()> {
+        fs::write(self.path.join(name).join(Self::SPENT), "")
+    }
+}
+
+fn private() -> fs::Permissions {
+    std::os::unix::fs::PermissionsExt::from_mode(0o700)
+}

@@ -1,0 +1,196 @@
+//! Seeds: the identity that a machine gets at boot.
+//!
+//! A [`Seed`] is one JSON document. cloud-init carries it in its user data, systemd as the credential [`CREDENTIAL`], and
+//! [`serve`] hands it out by HTTP. Reading a seed changes nothing: its token is spent by joining.
+
+mod folder;
+mod host_key;
+mod network;
+mod nocloud;
+mod server;
+
+use std::{fmt, io};
+
+use data_encoding::HEXLOWER;
+use icefield_pki::{InvalidToken, JoinToken};
+use icefield_spec::{MachineFacts, Name, Timestamp};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::{Deserialize, Serialize};
+
+pub use self::folder::SeedFolder;
+pub use self::host_key::{HostKey, authorized_keys};
+pub use self::network::{Interface, InvalidInterface, Network};
+pub use self::server::serve;
+
+/// The name of the credential of systemd that holds a seed.
+pub const CREDENTIAL: &str = "icefield.seed";
+/// The file that cloud-init writes the seed to.
+pub const SEED_FILE: &str = "/etc/icefield/seed.json";
+
+/// Everything that makes a machine with a pool's image one particular node. It holds secrets.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Seed {
+    /// A random text that tells seeds apart. It is the secret part of the seed's URL.
+    pub id: String,
+    /// The time when the seed was made. A clock that shows an earlier one is wrong.
+    pub made: Timestamp,
+    /// The node's name, which is also the host name. Without one, any number of machines share the seed, and each gets the next
+    /// free name of the token's pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<Name>,
+    /// The URLs of the cluster's servers.
+    pub servers: Vec<String>,
+    /// The join token.
+    pub token: String,
+    /// The machine's static address; `None` for DHCP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Network>,
+    /// The zone of a machine whose cloud names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// The key of the machine's SSH server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<HostKey>,
+    /// The public SSH keys that may log in as root.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub authorized_keys: Vec<String>,
+    /// True if the serial console has a root shell without a password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub console_shell: bool,
+}
+
+/// The reason why a text is not a seed. It contains no secret of the text.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidSeed {
+    /// It is not the JSON of a seed.
+    #[error("it is not the JSON of a seed (line {line}, column {column})")]
+    Syntax {
+        /// The line of the first mistake.
+        line: usize,
+        /// Its column.
+        column: usize,
+    },
+    /// Its token is damaged.
+    #[error(transparent)]
+    Token(#[from] InvalidToken),
+    /// A field has a value that cannot be used.
+    #[error("its field `{0}` is not valid")]
+    Field(&'static str),
+}
+
+impl Seed {
+    /// The largest size of a seed, in bytes.
+    pub const LARGEST: usize = 64 << 10;
+    const ID_BYTES: usize = 16;
+
+    /// Creates a seed with a new id. One for a named `node` also gets a new host key.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn new(node: Option<Name>, servers: Vec<String>, token: &JoinToken) -> io::Result<Self> {
+        Ok(Self {
+            id: HEXLOWER.encode(&random::<{ Self::ID_BYTES }>()?),
+            made: crate::system::now(),
+            host_key: node.is_some().then(HostKey::generate).transpose()?,
+            node,
+            servers,
+            token: token.reveal(),
+            network: None,
+            zone: None,
+            authorized_keys: Vec::new(),
+            console_shell: false,
+        })
+    }
+
+    /// Reads a seed, and checks everything of it that goes into the machine's configuration files.
+    ///
+    /// # Errors
+    /// It is not valid.
+    pub fn parse(json: &[u8]) -> Result<Self, InvalidSeed> {
+        let syntax = |error: serde_json::Error| InvalidSeed::Syntax { line: error.line(), column: error.column() };
+        let seed: Self = serde_json::from_slice(json).map_err(syntax)?;
+        seed.join_token()?;
+        let is_server = |url: &String| url::Url::parse(url).is_ok_and(|url| url.scheme() == "https");
+        let checks = [
+            ("id", Self::is_id(&seed.id)),
+            ("servers", !seed.servers.is_empty() && seed.servers.iter().all(is_server)),
+            ("zone", seed.zone.as_deref().is_none_or(MachineFacts::is_zone)),
+            ("authorized-keys", !seed.authorized_keys.iter().any(|key| key.contains(['\n', '\r']))),
+        ];
+        match checks.into_iter().find(|(_, is_valid)| !is_valid) {
+            Some((field, _)) => Err(InvalidSeed::Field(field)),
+            None => Ok(seed),
+        }
+    }
+
+    pub(crate) fn is_id(text: &str) -> bool {
+        HEXLOWER.decode(text.as_bytes()).is_ok_and(|id| id.len() == Self::ID_BYTES)
+    }
+
+    /// Returns the seed as JSON in one line.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a seed can be written as JSON")
+    }
+
+    /// Parses the join token.
+    ///
+    /// # Errors
+    /// It is damaged.
+    pub fn join_token(&self) -> Result<JoinToken, InvalidToken> {
+        self.token.parse()
+    }
+
+    /// Returns the id by which cloud-init tells machines apart. Unlike [`Seed::id`], it is no secret.
+    pub fn instance_id(&self) -> String {
+        format!("icefield-{}", &blake3::hash(self.id.as_bytes()).to_hex()[..16])
+    }
+}
+
+impl fmt::Debug for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Seed").field("node", &self.node).field("servers", &self.servers).finish_non_exhaustive()
+    }
+}
+
+fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system has no random numbers"))?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use icefield_pki::Fingerprint;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns a seed with a new token of a cluster that `authority` stands for.
+    pub(crate) fn sample(node: Option<&str>, authority: &[u8]) -> Seed {
+        let token = JoinToken::generate(Fingerprint::of(&authority.into())).unwrap();
+        Seed::new(node.map(|node| Name::new(node).unwrap()), vec!["https://10.0.0.1:7700".into()], &token).unwrap()
+    }
+
+    #[test]
+    fn nothing_of_a_seed_can_add_a_line_to_a_configuration_file() {
+        let seed = sample(Some("web-1"), b"a");
+        assert_eq!(Seed::parse(seed.to_json().as_bytes()).unwrap(), seed);
+        for (field, value) in [
+            ("id", json!("../x")),
+            ("node", json!("a\nb")),
+            ("servers", json!([])),
+            ("servers", json!(["http://10.0.0.1"])),
+            ("token", json!("icefield-join.a")),
+            ("zone", json!("a b")),
+            ("authorized-keys", json!(["a\nb"])),
+            ("network", json!({"interface": "eth0\n[Network]", "address": "10.0.0.2/24"})),
+            ("made", json!(seed.token)),
+        ] {
+            let mut changed: Value = serde_json::to_value(&seed).unwrap();
+            changed[field] = value;
+            let error = Seed::parse(changed.to_string().as_bytes()).unwrap_err();
+            assert!(!format!("{error} {seed:?}").contains(&seed.token), "{field}");
+        }
+    }
+}

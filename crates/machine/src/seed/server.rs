@@ -1,0 +1,161 @@
+//! The HTTP server for the seeds of a folder.
+//!
+//! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can
+//! read the URL in `/proc/cmdline`, so from then on the seed is no longer handed out. A seed that many machines share stays.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use icefield_listen::{Answers, Host, Limits, NewClient, Security};
+use tokio::net::TcpListener;
+
+use super::nocloud::Delivery;
+use super::{Seed, SeedFolder};
+
+const LIMITS: Limits = Limits {
+    connections: 8_192,
+    authentication_timeout: Duration::from_secs(30),
+    head_timeout: Duration::from_secs(10),
+    head_bytes: 8 << 10,
+    headers: 32,
+    buffer: 8 << 10,
+    write_timeout: Duration::from_secs(10),
+    http2: None,
+};
+
+/// The time after which the folder is read again, for seeds that were written since.
+const REFRESH: Duration = Duration::from_secs(1);
+
+/// The seeds that are handed out.
+struct SeedServer {
+    folder: SeedFolder,
+    index: Mutex<SeedIndex>,
+}
+
+#[derive(Default)]
+struct SeedIndex {
+    /// The names of the seeds by their ids.
+    names: HashMap<String, String>,
+    /// The earliest time for reading the folder again.
+    next: Option<Instant>,
+}
+
+/// Hands out the seeds of `folder` until `end` completes. Seeds can be added and deleted meanwhile.
+///
+/// # Errors
+/// The folder cannot be read.
+pub async fn serve(listener: TcpListener, folder: SeedFolder, end: impl Future<Output = ()>) -> io::Result<()> {
+    let server = SeedServer { folder, index: Mutex::default() };
+    server.refresh(&mut server.index())?;
+    icefield_listen::serve(listener, Security::Plain, LIMITS, Arc::new(SeedHost(Arc::new(server))), end).await;
+    Ok(())
+}
+
+impl SeedServer {
+    fn index(&self) -> MutexGuard<'_, SeedIndex> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn refresh(&self, index: &mut SeedIndex) -> io::Result<()> {
+        let began = Instant::now();
+        let names = self.folder.names()?.into_iter();
+        index.names = names.filter_map(|name| Some((self.folder.read(&name).ok()??.id, name))).collect();
+        // Requests for unknown ids must not keep the server reading a large folder.
+        index.next = Some(Instant::now() + REFRESH.max(began.elapsed() * 20));
+        Ok(())
+    }
+
+    /// Returns the seed with this id, and its name.
+    fn find(&self, id: &str) -> Option<(String, Seed)> {
+        let mut index = self.index();
+        if !index.names.contains_key(id)
+            && index.next.is_none_or(|next| next <= Instant::now())
+            && let Err(error) = self.refresh(&mut index)
+        {
+            tracing::warn!("{error}");
+        }
+        let name = index.names.get(id)?.clone();
+        let seed = self.folder.read(&name).ok()?.filter(|seed| seed.id == id && !self.folder.is_spent(&name))?;
+        Some((name, seed))
+    }
+
+    fn answer(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
+        let (id, file) = path.trim_start_matches('/').split_once('/').ok_or(StatusCode::NOT_FOUND)?;
+        let (name, seed) = self.find(id).ok_or(StatusCode::NOT_FOUND)?;
+        match (method, file) {
+            (&Method::GET, SeedFolder::JSON) => Ok(seed.to_json()),
+            (&Method::GET, _) => seed.nocloud_file(file, Delivery::Fetched).ok_or(StatusCode::NOT_FOUND),
+            (&Method::DELETE, "") if seed.node.is_none() => Ok(String::new()),
+            (&Method::DELETE, "") => {
+                self.folder.spend(&name).map_err(|error| {
+                    tracing::error!(%error, "the seed of {name} cannot be marked as spent");
+                    StatusCode::INTERNAL_SERVER_ERROR
+                })?;
+                tracing::info!("{name} has joined; its seed is no longer handed out");
+                Ok(String::new())
+            }
+            _ => Err(StatusCode::METHOD_NOT_ALLOWED),
+        }
+    }
+}
+
+struct SeedHost(Arc<SeedServer>);
+
+impl Host for SeedHost {
+    type Body = Full<Bytes>;
+
+    fn accept(&self, _: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
+        let server = Arc::clone(&self.0);
+        Some(service_fn(move |request: Request<Incoming>| {
+            let (status, text) = match server.answer(request.method(), request.uri().path()) {
+                Ok(text) => (StatusCode::OK, text),
+                Err(status) => (status, String::new()),
+            };
+            let mut response = Response::new(Full::from(text));
+            *response.status_mut() = status;
+            std::future::ready(Ok::<_, Infallible>(response))
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::seed::nocloud::FILES;
+    use crate::seed::tests::sample;
+
+    #[test]
+    fn a_seed_is_spent_by_joining_and_not_by_reading() {
+        let home = tempfile::tempdir().unwrap();
+        let folder = SeedFolder::new(home.path());
+        let (own, shared) = (sample(Some("web-1"), b"a"), sample(None, b"a"));
+        folder.write("web-1", &own, None).unwrap();
+        folder.write("web", &shared, None).unwrap();
+        assert!(folder.write("web", &own, None).is_err(), "a seed is not overwritten");
+        let start = || SeedServer { folder: folder.clone(), index: Mutex::default() };
+        let server = start();
+        for file in FILES.into_iter().chain(FILES) {
+            server.answer(&Method::GET, &format!("/{}/{file}", own.id)).unwrap();
+        }
+        for path in
+            ["/", "/web-1/seed.json", &format!("/{}/../web/seed.json", own.id), &format!("/{}/cidata.img", own.id)]
+        {
+            assert_eq!(server.answer(&Method::GET, path), Err(StatusCode::NOT_FOUND), "{path}");
+        }
+        for seed in [&own, &shared] {
+            server.answer(&Method::DELETE, &format!("/{}/", seed.id)).unwrap();
+        }
+        for server in [server, start()] {
+            let get = |seed: &Seed| server.answer(&Method::GET, &format!("/{}/seed.json", seed.id));
+            assert_eq!((get(&own), get(&shared)), (Err(StatusCode::NOT_FOUND), Ok(shared.to_json())));
+        }
+    }
+}

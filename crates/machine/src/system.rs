@@ -1,0 +1,92 @@
+//! Files, programs and the time of the machine that this process runs on.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use icefield_spec::Timestamp;
+
+/// The most bytes that are read of a program's output.
+const OUTPUT: u64 = 16 << 10;
+
+/// Adds the failed action to an error.
+pub(crate) trait Failing<T> {
+    /// Turns an error into "cannot ACTION: ERROR".
+    fn failing_to(self, action: impl Display) -> io::Result<T>;
+}
+
+impl<T, E: Into<io::Error>> Failing<T> for Result<T, E> {
+    fn failing_to(self, action: impl Display) -> io::Result<T> {
+        self.map_err(Into::into).map_err(|error| io::Error::new(error.kind(), format!("cannot {action}: {error}")))
+    }
+}
+
+/// Reads a file of at most `most` bytes; `None` if there is none.
+pub(crate) fn read_small(path: &Path, most: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut content = Vec::new();
+    match File::open(path).and_then(|file| file.take(most as u64 + 1).read_to_end(&mut content)) {
+        Ok(size) if size > most => Err(io::Error::other(format!("{} has more than {most} bytes", path.display()))),
+        Ok(_) => Ok(Some(content)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).failing_to(format_args!("read {}", path.display())),
+    }
+}
+
+/// Returns the last `most` bytes of a file as text.
+pub(crate) fn tail(mut file: &File, most: u64) -> io::Result<String> {
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(most)))?;
+    let mut end = Vec::new();
+    file.take(most).read_to_end(&mut end)?;
+    Ok(String::from_utf8_lossy(&end).trim().to_owned())
+}
+
+/// Runs a program with `input`, and returns the end of its output. If it fails, the error has the end of its messages.
+pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let child = command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut child = child.failing_to(format_args!("start {program}"))?;
+    let (out, messages) = (child.stdout.take().expect("it is piped"), child.stderr.take().expect("it is piped"));
+    let (out, messages) = std::thread::scope(|scope| {
+        let messages = scope.spawn(|| last_bytes(messages));
+        (last_bytes(out), messages.join().unwrap_or_default())
+    });
+    match child.wait()? {
+        status if status.success() => Ok(out),
+        status if messages.is_empty() => Err(io::Error::other(format!("{program} ended with {status}"))),
+        _ => Err(io::Error::other(messages)),
+    }
+}
+
+/// Runs a program without input; see [`run_with`].
+pub(crate) fn run(command: &mut Command) -> io::Result<String> {
+    run_with(command, Stdio::null())
+}
+
+/// Reads a stream to its end, and returns the last part of it as text.
+fn last_bytes(mut from: impl io::Read) -> String {
+    let mut kept = Vec::new();
+    while from.by_ref().take(OUTPUT).read_to_end(&mut kept).is_ok_and(|read| read > 0) {
+        kept.drain(..kept.len().saturating_sub(OUTPUT as usize));
+    }
+    String::from_utf8_lossy(&kept).trim().to_owned()
+}
+
+/// Returns the time by this machine's clock.
+pub(crate) fn now() -> Timestamp {
+    Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_long_output_is_kept() {
+        let error = run(Command::new("sh").args(["-c", "seq 100000; seq 200000 >&2; false"])).unwrap_err().to_string();
+        assert!(error.ends_with("\n200000") && error.len() <= OUTPUT as usize);
+        assert_eq!(run(Command::new("echo").arg("a")).unwrap(), "a");
+    }
+}
