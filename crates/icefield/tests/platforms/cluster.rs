@@ -1,7 +1,6 @@
 //! A cluster whose nodes are guests.
 
 use std::fs::{self, File};
-use std::path::Path;
 use std::process::{Child, Stdio};
 
 use icefield_lab::Hosts;
@@ -40,7 +39,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes a guest a node as `docs/machines.md` says: the agent joins by hand, and then systemd runs it.
+    /// Makes a guest a node by `icefield install`.
     pub(crate) fn join(&self, guest: &Guest, node: &str) {
         self.join_as(guest, node, "root");
     }
@@ -48,20 +47,11 @@ impl Cluster {
     /// Like [`join`](Self::join), with an agent that runs as this user of the guest.
     pub(crate) fn join_as(&self, guest: &Guest, node: &str, user: &str) {
         let token = self.environment.ok(["join-token", "create", "--node", node]);
-        let (address, url, unit) = (guest.address(), &self.url, documented_unit("icefield-agent"));
-        let unit = unit.replace("https://10.0.0.1:7700", url).replace("[Service]", &format!("[Service]\nUser={user}"));
+        let (address, url, token) = (guest.address(), &self.url, token.trim());
         guest.shell(&format!(
-            "printf 'NAME={node}\\nADDRESS={address}\\n' > /etc/icefield.env
-             cat > /etc/systemd/system/icefield-agent.service <<'END'\n{unit}\nEND
-             install -d -o {user} -m 711 /var/lib/icefield
-             HOME=~{user} setpriv --reuid={user} --regid={user} --clear-groups \\
-               icefield agent --node {node} --address {address} --data /var/lib/icefield/agent --server {url} \\
-               --join {} 2> /root/log &
-             until grep 'has joined the cluster' /root/log; do kill -0 $! || cat /root/log; sleep 0.2; done
-             kill $!
-             wait $! || true
-             systemctl enable --now icefield-agent",
-            token.trim()
+            "mkdir -p /etc/systemd/system/icefield-agent.service.d
+             printf '[Service]\\nUser={user}\\n' > /etc/systemd/system/icefield-agent.service.d/user.conf
+             icefield install --yes --name {node} --address {address} --server {url} --token {token}"
         ));
         guest.until("its agent is heard of", |_| self.has_joined(node));
     }
@@ -99,13 +89,4 @@ impl Drop for Cluster {
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
-}
-
-/// Returns a unit of systemd from `docs/machines.md`.
-fn documented_unit(name: &str) -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/machines.md");
-    let page = fs::read_to_string(page).unwrap();
-    let (_, after) = page.split_once(&format!("`/etc/systemd/system/{name}.service`")).unwrap();
-    let (_, unit) = after.split_once("```ini\n").unwrap();
-    unit.split_once("```").unwrap().0.to_owned()
 }

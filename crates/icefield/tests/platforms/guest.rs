@@ -83,7 +83,7 @@ impl Guest {
     /// Like [`shell`](Self::shell), but returns an error if the machine does not answer, or if the script fails.
     pub(crate) fn try_shell(&self, script: &str) -> io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&(self.address(), 9).into(), Duration::from_secs(1))?;
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
         write!(stream, "exec 2>&1; (set -e\n{script}\n) </dev/null && printf '\\nsuccess\\n'\n")?;
         stream.shutdown(Shutdown::Write)?;
         let mut output = String::new();

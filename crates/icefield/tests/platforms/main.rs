@@ -19,8 +19,10 @@ mod containers;
 mod debian;
 mod guest;
 mod image;
+mod machines;
 mod microvms;
 mod reboot;
+mod root_images;
 
 use std::process::Command;
 

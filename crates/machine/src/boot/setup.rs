@@ -15,8 +15,8 @@ use crate::system::{Failing as _, run};
 
 /// The file for systemd-networkd. Its name sorts before that of the images' file for DHCP.
 const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
-/// The file that changes the command of the serial console's login.
-const CONSOLE_FILE: &str = "/run/systemd/system/serial-getty@.service.d/icefield.conf";
+/// The file with further options for the serial console's login. Images of a root file system read it.
+const CONSOLE_FILE: &str = "/run/icefield-console";
 
 /// Makes the settings that need no cluster. Keys are written only if the seed `is_new`, so that a person can change them later.
 pub(super) fn before_joining(seed: &Seed, is_new: bool) -> io::Result<()> {
@@ -63,9 +63,7 @@ fn authorize(keys: &[String]) -> io::Result<()> {
 }
 
 fn open_console() -> io::Result<()> {
-    let text = "[Service]\nExecStart=\nExecStart=-agetty --autologin root --keep-baud 115200 - $TERM\n";
-    if put(CONSOLE_FILE, text)? {
-        run(Command::new("systemctl").arg("daemon-reload"))?;
+    if put(CONSOLE_FILE, "ICEFIELD_LOGIN=--autologin root\n")? {
         run(Command::new("systemctl").args(["--no-block", "try-restart", "serial-getty@*.service"]))?;
     }
     Ok(())

@@ -125,8 +125,22 @@ put $units/ssh.service.d/icefield.conf <<'END'
 ExecStartPre=
 ExecStartPre=/bin/sh -c 'test -e /etc/ssh/ssh_host_ed25519_key || ssh-keygen -q -t ed25519 -N "" -f /etc/ssh/ssh_host_ed25519_key'
 END
+put $units/serial-getty@.service.d/icefield.conf <<'END'
+# The seed of a virtual machine on the operator's own computer opens a root shell here.
+[Service]
+EnvironmentFile=-/run/icefield-console
+ExecStart=
+ExecStart=-/sbin/agetty $ICEFIELD_LOGIN --keep-baud 115200,57600,38400,9600 - $TERM
+END
 
 options="console=tty0 console=ttyS0,115200 net.ifnames=0"
+if has etc/kernel/cmdline; then
+  own=$(head -c 1024 "$file" | tr -s '[:space:]' ' ')
+  case $own in
+    *[!A-Za-z0-9\ ._,:=/+@-]*) fail "/etc/kernel/cmdline of the root file system has a sign that the boot loader would misread" ;;
+  esac
+  options="$options ${own% }"
+fi
 if [ -z "$disk" ]; then
   # The whole system is the initrd. A disk with the label `icefield` keeps the node's identity and volumes.
   put etc/fstab <<'END'

@@ -58,7 +58,7 @@ pub struct MachineSettings {
     pub disk: Bytes,
     /// The way in which it gets its seed.
     pub form: SeedForm,
-    /// True if it is emulated even where KVM exists.
+    /// True if it is emulated, and does not use KVM.
     pub emulated: bool,
     /// Further arguments for QEMU.
     pub arguments: Vec<String>,

@@ -11,3 +11,4 @@ mod qemu;
 pub use self::bridge::Bridge;
 pub use self::detached::Detached;
 pub use self::machine::{LocalMachine, MachineSettings, SeedForm};
+pub use self::qemu::has_kvm;

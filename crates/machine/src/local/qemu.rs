@@ -1,6 +1,6 @@
 //! The command line of QEMU. Paths in it are relative to the machine's folder.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::process::Command;
 
@@ -9,28 +9,35 @@ use icefield_client::write_secret;
 
 use super::{LocalMachine, SeedForm};
 use crate::seed::{CREDENTIAL, SeedFolder};
+use crate::system::run;
 
+const PROGRAM: &str = "qemu-system-x86_64";
 pub(super) const DISK: &str = "disk.qcow2";
 pub(super) const CONSOLE: &str = "console.sock";
 pub(super) const CONSOLE_LOG: &str = "console.log";
 /// The file with the seed in the form that QEMU hands over, so that no token is on its command line.
 const HANDED_OVER: &str = "seed";
 
+/// Returns true if QEMU can run the firmware with KVM. Within other virtual machines, `/dev/kvm` may exist and hang.
+pub fn has_kvm() -> bool {
+    // Without a disk, the firmware reboots at once, and QEMU ends.
+    let options = ["-accel", "kvm", "-nodefaults", "-display", "none", "-no-reboot", "-boot", "reboot-timeout=0"];
+    run(Command::new("timeout").args(["3", PROGRAM]).args(options)).is_ok()
+}
+
 /// Returns the command for a machine whose second interface is the tap device `port`.
 pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, url: &str) -> io::Result<Command> {
     let (name, settings) = (&machine.name, &machine.settings);
     let seed = seeds.read(name.as_str())?.ok_or_else(|| io::Error::other(format!("the seed of {name} is gone")))?;
-    let has_kvm = !settings.emulated && File::options().read(true).write(true).open("/dev/kvm").is_ok();
-    let mut command = Command::new("qemu-system-x86_64");
+    let mut command = Command::new(PROGRAM);
     command.args(["-name", name.as_str(), "-nodefaults", "-no-user-config", "-display", "none"]);
-    command.args(if has_kvm {
+    command.args(if !settings.emulated {
         ["-accel", "kvm", "-cpu", "host"]
     } else {
         ["-accel", "tcg,tb-size=256", "-cpu", "qemu64"]
     });
     command.args(["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny"]);
     command.args(["-smp", &settings.cores.to_string(), "-m", &format!("{}M", settings.memory.get() >> 20)]);
-    // GRUB does not start a kernel on a BIOS machine without a graphics card.
     command.args(["-vga", "std"]);
     command.args(["-uuid", &uuid(&seed.instance_id()), "-device", "virtio-rng-pci"]);
     command.args(["-chardev", &format!("socket,id=console,path={CONSOLE},server=on,wait=off,logfile={CONSOLE_LOG}")]);

@@ -51,8 +51,9 @@ impl Seed {
             // Otherwise cloud-init asks again at every boot. Without an answer it waits, and then forgets who the machine is.
             files.push(json!({"path": "/var/lib/cloud/instance/manual-clean", "content": ""}));
         }
+        // Images grow by themselves. Making a locale or further kinds of keys would take longer than all the rest.
         let mut data =
-            json!({"write_files": files, "users": [], "disable_root": false, "ssh_genkeytypes": ["ed25519"]});
+            json!({"write_files": files, "resize_rootfs": false, "locale": "false", "ssh_genkeytypes": ["ed25519"]});
         if let Some(key) = &self.host_key {
             data["ssh_keys"] = json!({"ed25519_private": key.private, "ed25519_public": key.public});
         }

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use icefield_api::{ApplyRequest, NodeState, PoolLimit};
 use icefield_client::Client;
 use icefield_machine::image::Format;
-use icefield_machine::local::{Bridge, LocalMachine, MachineSettings, SeedForm};
+use icefield_machine::local::{Bridge, LocalMachine, MachineSettings, SeedForm, has_kvm};
 use icefield_machine::seed::{Network, Seed};
 use icefield_spec::{Bytes, Millis, Name, Pool, Spec};
 
@@ -202,6 +202,13 @@ impl CreateArgs {
         }
         let holder = TokenHolder::Pool(PoolLimit { name: self.pool.clone(), limit: count });
         let token = join_token::create(client, holder, TOKEN_VALIDITY).await?;
+        let emulated = self.emulate || !has_kvm();
+        if emulated && !self.emulate {
+            output::line(&format!(
+                "{} KVM does not work here, so the machines are emulated and take minutes to boot",
+                style("!").yellow()
+            ))?;
+        }
         let (bridge, image) = (site.bridge(), site.keep(image)?);
         for (((_, name), slot), form) in names.into_iter().zip(slots).zip(self.seed.iter().cycle()) {
             let interface = "eth1".parse().expect("it is a name");
@@ -229,7 +236,7 @@ impl CreateArgs {
                 memory: Bytes::new(pool.machine.memory.get().saturating_add(SYSTEM_MEMORY)),
                 disk: self.disk,
                 form: (*form).into(),
-                emulated: self.emulate,
+                emulated,
                 arguments: self.qemu.clone(),
             };
             LocalMachine::create(&site.machine_folder(), name, settings)?;

@@ -148,7 +148,11 @@ impl Site {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        if LoginFile::load()?.is_none() { log_in(self.urls(), &fs::read_to_string(self.admin_token())?) } else { Ok(()) }
+        if LoginFile::load()?.is_none() {
+            log_in(self.urls(), &fs::read_to_string(self.admin_token())?)
+        } else {
+            Ok(())
+        }
     }
 
     /// Starts the server for seeds, unless it runs.

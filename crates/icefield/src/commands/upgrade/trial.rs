@@ -143,25 +143,25 @@ impl<'a> Trial<'a> {
         change().map_err(TrialFailure::Shell)?;
         let processes = || machine.replacement.processes().map_err(TrialFailure::Shell);
         let first = processes()?;
+        // The cluster does not notice a program that ends and is started again within a second.
+        let check = || match first.is_some() && processes()? == first {
+            true => Ok(()),
+            false => Err(TrialFailure::Unwell("its program has ended; `journalctl -u 'icefield-*'` there says why")),
+        };
         let (began, mut well_since) = (Instant::now(), None);
-        loop {
+        for round in 1_u64.. {
             let since = Instant::now();
             std::thread::sleep(PAUSE);
-            let trouble =
-                self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, before));
-            match trouble {
+            match self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, before)) {
                 Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unwell(reason)),
+                // A broken program is noticed early, so that the old one is back before the node is lost.
+                Some(_) if round % 3 == 0 => check().map(|()| well_since = None)?,
                 Some(_) => well_since = None,
                 None if well_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
                 None => {}
             }
         }
-        // The cluster does not notice a program that ends and is started again within a second.
-        if first.is_some() && processes()? == first {
-            Ok(())
-        } else {
-            Err(TrialFailure::Unwell("its program keeps ending"))
-        }
+        check()
     }
 }
 
