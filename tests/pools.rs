@@ -47,6 +47,10 @@ fn boot(cluster: &mut SecureCluster, name: &str, seed: &str) {
     cluster.spawn(name, arguments);
 }
 
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
+}
+
 fn until_says(cluster: &SecureCluster, name: &str, text: &str, times: usize) {
     wait_for(&format!("{name} to say {text:?}"), || cluster.read_log(name).matches(text).count() >= times);
 }
@@ -205,8 +209,6 @@ fn a_copied_disk_becomes_a_node_of_its_own() {
     for (name, uuid) in [("original", "0a"), ("copy", "0b"), ("moved", "0c")] {
         cluster.environment.write(&format!("dmi/{name}/product_uuid"), uuid);
     }
-    let copy =
-        |from: &Path, to: &Path| assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
     boot(&mut cluster, "original", "web");
     cluster.until_heard(&["web-1"]);
     cluster.terminate("original");
@@ -218,6 +220,21 @@ fn a_copied_disk_becomes_a_node_of_its_own() {
     copy(&cluster.data("original"), &cluster.data("moved"));
     boot(&mut cluster, "moved", "web");
     until_says(&cluster, "moved", "this machine is web-1", 1);
+}
+
+#[test]
+fn copies_of_a_disk_that_was_about_to_join_get_names_of_their_own() {
+    let mut cluster = start();
+    cluster.environment.ok(["machine", "seed", "web", "--shared", "--out", "seeds"]);
+    cluster.environment.write("dmi/original/product_uuid", "0a");
+    cluster.environment.write("dmi/copy/product_uuid", "0b");
+    cluster.kill("s1");
+    boot(&mut cluster, "original", "web");
+    until_says(&cluster, "original", "cannot join", 1);
+    copy(&cluster.data("original"), &cluster.data("copy"));
+    boot(&mut cluster, "copy", "web");
+    cluster.server("s1", &[]);
+    cluster.until_heard(&["web-1", "web-2"]);
 }
 
 #[test]

@@ -345,12 +345,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             Figure::Abuse { requests, seed } => {
                 let abuse = abuse::measure(common, *requests, *seed).await?;
-                print(common, &abuse)?;
-                if abuse.met {
-                    Ok(())
-                } else {
-                    Err(format!("the servers did not withstand the attacks: see {}", abuse.missed.join(", ")).into())
-                }
+                print(common, &abuse).and_then(|()| abuse.verdict())
             }
             Figure::Placement(arguments) => match arguments.shape {
                 Some(shape) => print(common, &placement::measure_shape(arguments, shape)?),

@@ -50,10 +50,20 @@ pub(crate) struct Abuse {
     /// The reactions of a server and an agent to clients that never finish.
     crowds: Crowds,
     /// True if all goals are met.
-    pub(crate) met: bool,
+    met: bool,
     /// The fields that miss their goals.
-    pub(crate) missed: Vec<&'static str>,
+    missed: Vec<&'static str>,
     machine: Machine,
+}
+
+impl Abuse {
+    /// Fails if a goal is missed, and names its field.
+    pub(crate) fn verdict(&self) -> Result<(), Failure> {
+        match self.met {
+            true => Ok(()),
+            false => Err(format!("the servers did not withstand the attacks: see {}", self.missed.join(", ")).into()),
+        }
+    }
 }
 
 /// The number of attacks under way at a time.

@@ -57,6 +57,19 @@ impl IdentityFolder {
         self.path.join("joining.pem")
     }
 
+    /// Deletes the key and the request of a join that was begun, so that the next one makes new ones.
+    ///
+    /// # Errors
+    /// They cannot be deleted.
+    pub fn forget_request(&self) -> Result<(), IdentityError> {
+        match fs::remove_file(self.joining()) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(IdentityError::Io { path: self.joining(), source })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the path of the file with the id of the token that the machine joined with.
     fn joined(&self) -> PathBuf {
         self.path.join("joined-with")

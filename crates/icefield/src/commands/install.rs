@@ -171,6 +171,12 @@ impl InstallArgs {
             return Err(CommandError::new(format!("{place} is {other} already, and cannot be renamed"))
                 .hint("leave --name out"));
         }
+        if survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)? {
+            return Err(CommandError::new(format!(
+                "{place} is a node of another cluster, or was removed from this one"
+            ))
+            .hint("docs/install.md shows how to remove Icefield from it, with its data"));
+        }
         let address = self.address.or_else(|| survey.address()).ok_or_else(|| {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
@@ -185,6 +191,15 @@ impl InstallArgs {
             servers: self.servers(cluster, address)?,
             program,
         })
+    }
+
+    /// Returns false if the node that a machine is already does not belong to the cluster that it is to be installed for.
+    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+        if self.new_cluster || self.token.is_some() {
+            return Ok(!self.new_cluster || survey.server.is_some());
+        }
+        let status = connect::runtime()?.block_on(connect::require(cluster)?.status(None, connect::NO_WAIT))?;
+        Ok(status.nodes.iter().any(|node| node.name == *name && node.enrolled))
     }
 
     /// Returns the URLs of the servers of the machine's cluster.

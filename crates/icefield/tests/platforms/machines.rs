@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use icefield_lab::Hosts;
@@ -17,6 +19,14 @@ const PACKAGES: &str =
 /// The longest time that something may take on emulated machines that share two processors.
 const PATIENCE: Duration = Duration::from_secs(600);
 
+/// The root file system of the machines.
+static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
+    let root = debian::installed(PACKAGES);
+    // With random addresses, the emulator translates every program anew at each of its starts.
+    fs::write(root.join("etc/kernel/cmdline"), "norandmaps quiet\n").unwrap();
+    root
+});
+
 /// A computer with a network of its own. Its machines are destroyed when this value is dropped.
 struct Computer {
     environment: TestEnvironment,
@@ -27,7 +37,7 @@ struct Computer {
 impl Computer {
     fn new() -> Self {
         // The downloads come first, because this thread's new network has no way out.
-        let root = format!("root={}", debian::installed(PACKAGES).display());
+        let root = format!("root={}", ROOT.display());
         let hosts = Hosts::new(1).unwrap();
         Hosts::enter(&hosts.namespace(1)).unwrap();
         let mut environment = TestEnvironment::new();
@@ -48,8 +58,18 @@ impl Computer {
     /// Runs `icefield machine create` for the example.
     fn create(&self, more: &[&str]) -> String {
         let file = example("machines");
-        let arguments =
-            ["machine", "create", "web", file.to_str().unwrap(), "-D", &self.root, "--emulate", "--ssh-key", "key.pub"];
+        let arguments = [
+            "machine",
+            "create",
+            "web",
+            file.to_str().unwrap(),
+            "-D",
+            &self.root,
+            "--emulate",
+            "--disk=3GiB",
+            "--ssh-key",
+            "key.pub",
+        ];
         self.environment.ok([&arguments[..], more].concat())
     }
 
@@ -151,8 +171,9 @@ fn one_image_becomes_three_nodes_by_three_forms_of_nocloud() {
         assert!(cloud_init.starts_with("icefield-") && cloud_init.contains("DataSourceNoCloud"), "{seen}");
         assert!(!computer.console(number).contains("[WARNING]"), "cloud-init complains");
     }
+    assert!(computer.shell(1, "cat /proc/cmdline").ends_with("norandmaps quiet"));
     let labels = &environment.json(["node", "list", "--json"])["nodes"][0]["labels"];
-    assert_eq!([&labels["cores"], &labels["memory-mib"], &labels["disk-gib"]], ["1", "768", "20"]);
+    assert_eq!([&labels["cores"], &labels["memory-mib"], &labels["disk-gib"]], ["1", "768", "3"]);
 
     environment.ok(["machine", "stop", "web-1"]);
     let urls = computer.serving(|replica| replica["node"] != "web-1");
@@ -241,4 +262,15 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     let outcome = upgrade("broken");
     assert!(outcome.code == Some(3) && outcome.stdout.contains("web-2 has gone back"), "{outcome:#?}");
     assert!(installed(2).contains("second") && installed(1).contains("broken"), "the only server cannot go back");
+
+    // A node becomes a server, too. A server that does not come up goes back before the next one is touched.
+    install(2, &["--as-server", "--yes"]);
+    until("both servers vote", || {
+        let answer: Value = serde_json::from_str(&operator(&["member", "list", "--json"]).stdout).unwrap_or_default();
+        answer["servers"][1]["voter"] == true && answer["servers"][1]["answers"] == true
+    });
+    computer.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);
+    let outcome = upgrade("no-server");
+    assert!(outcome.code == Some(3) && outcome.stdout.matches("has gone back").count() == 1, "{outcome:#?}");
+    assert!((1..=2).all(|number| !installed(number).contains("no-server")));
 }

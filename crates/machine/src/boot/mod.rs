@@ -108,22 +108,31 @@ impl Boot {
         let before = self.record();
         let mut record = BootRecord { seed: seed.instance_id(), hardware: facts::hardware(&self.dmi), address: None };
         if self.sets_up {
-            setup::before_joining(&seed, before.seed != record.seed)?;
+            setup::before_joining(&seed)?;
         }
         let address = self.address.or_else(|| address::find(&seed, before.address)).ok_or(BootError::NoNetwork)?;
         record.address = Some(address);
 
         let membership = Membership::read(&self.data, &token)?;
-        let is_new = self.follow(Course::of(&seed, membership.as_ref(), (&before, &record)), &seed, &token).await?;
+        let course = Course::of(&seed, membership.as_ref(), (&before, &record));
+        let is_new = match self.follow(course, &seed, &token).await {
+            Ok(is_new) => is_new,
+            // The machine must come up without servers, so the new token waits for its next start.
+            Err(_) if course == Course::Rejoin => {
+                record.seed.clone_from(&before.seed);
+                false
+            }
+            Err(error) => return Err(error),
+        };
         let identity = IdentityFolder::new(&self.data).load()?.and_then(|content| content.credential);
         let chain = identity.ok_or_else(|| io::Error::other("the node's identity is gone"))?.chain().clone();
         let node = chain.identity().name().clone();
-        if record != before {
+        if is_new || before.seed != record.seed {
+            sources.spend(&seed).await?;
+        }
+        if is_new || record != before {
             let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
             write_secret(&self.record_file(), &json).failing_to("record this boot")?;
-        }
-        if before.seed != record.seed {
-            sources.report_joined().await;
         }
         let mut clock = None;
         if self.sets_up {
@@ -149,9 +158,7 @@ impl Boot {
         };
         match (outcome, course) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
-            (Err(error), Course::Rejoin | Course::ReplaceIfAdmitted)
-                if error.is_refusal() || course == Course::Rejoin =>
-            {
+            (Err(error), Course::Rejoin | Course::ReplaceIfAdmitted) if error.is_refusal() => {
                 tracing::info!(
                     "the seed's token does not let this machine join again, so it stays the node that it was"
                 );
@@ -168,6 +175,12 @@ impl Boot {
             let _ = check.correct().await;
         }
         fs::create_dir_all(folder).failing_to(format_args!("create {}", folder.display()))?;
+        // A repeated request gets the same name. So the copies of a disk that was about to join must each make their own.
+        let (mark, hardware) = (folder.join("joining-on"), facts::hardware(&self.dmi).unwrap_or_default());
+        if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
+            IdentityFolder::new(folder).forget_request()?;
+            write_secret(&mark, hardware.as_bytes()).failing_to("begin to join")?;
+        }
         let facts = Some(facts::measure(folder, seed)?);
         let applicant = Applicant { identity: seed.node.clone().map(Identity::Node), facts };
         icefield_client::join(&IdentityFolder::new(folder), &seed.servers, token, applicant).await?;

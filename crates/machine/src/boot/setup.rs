@@ -15,17 +15,20 @@ use crate::system::{Failing as _, run};
 
 /// The file for systemd-networkd. Its name sorts before that of the images' file for DHCP.
 const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
+/// The file with the instance id of the seed whose SSH keys the machine has.
+const KEYS_OF: &str = "/etc/icefield/keys-of";
 /// The file with further options for the serial console's login. Images of a root file system read it.
 const CONSOLE_FILE: &str = "/run/icefield-console";
 
-/// Makes the settings that need no cluster. Keys are written only if the seed `is_new`, so that a person can change them later.
-pub(super) fn before_joining(seed: &Seed, is_new: bool) -> io::Result<()> {
+/// Makes the settings that need no cluster. Keys are written once for each seed, so that a person can change them later.
+pub(super) fn before_joining(seed: &Seed) -> io::Result<()> {
     if let Some(node) = &seed.node {
         set_host_name(node)?;
     }
-    if is_new {
+    if !fs::read_to_string(KEYS_OF).is_ok_and(|known| known == seed.instance_id()) {
         seed.host_key.as_ref().map_or(Ok(()), write_host_key).failing_to("write the host key")?;
         authorize(&seed.authorized_keys).failing_to("let the seed's SSH keys log in")?;
+        put(KEYS_OF, &seed.instance_id()).failing_to("note that the keys are written")?;
     }
     if seed.console_shell {
         open_console().failing_to("open the console")?;

@@ -18,8 +18,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct SeedSources {
     /// The credential that systemd got by SMBIOS or fw_cfg.
     credential: Option<PathBuf>,
-    /// The file that cloud-init writes, and that keeps a fetched seed.
+    /// The file that cloud-init writes.
     file: PathBuf,
+    /// The copy in the agent's folder, which is the only disk of a machine that boots by network.
+    copy: PathBuf,
     /// The URL of the seed, and the seed's id at its end.
     url: Option<(String, String)>,
 }
@@ -32,6 +34,7 @@ impl SeedSources {
         Self {
             credential: boot.seed.is_none().then(|| Path::new("/run/credentials/@system").join(CREDENTIAL)),
             file: boot.seed.clone().unwrap_or_else(|| SEED_FILE.into()),
+            copy: boot.data.join(SeedFolder::JSON),
             url: named,
         }
     }
@@ -41,29 +44,28 @@ impl SeedSources {
         if let Some(seed) = self.credential.as_deref().map(read).transpose()?.flatten() {
             return Ok(seed);
         }
-        let kept = read(&self.file);
-        match &self.url {
-            Some((url, id)) if !matches!(&kept, Ok(Some(seed)) if seed.id == *id) => {
-                let seed = fetch(url).await.failing_to("fetch the seed")?;
-                let folder = self.file.parent().map_or(Ok(()), std::fs::create_dir_all);
-                folder
-                    .and_then(|()| write_secret(&self.file, seed.to_json().as_bytes()))
-                    .failing_to("keep the seed")?;
-                Ok(seed)
-            }
-            _ => kept?.ok_or(BootError::NoSeed),
+        let Some((url, id)) = &self.url else {
+            return read(&self.file)
+                .transpose()
+                .or_else(|| read(&self.copy).transpose())
+                .ok_or(BootError::NoSeed)?
+                .map_err(Into::into);
+        };
+        match [&self.file, &self.copy].into_iter().find_map(|path| read(path).ok()?.filter(|seed| seed.id == *id)) {
+            Some(seed) => Ok(seed),
+            None => Ok(fetch(url).await.failing_to("fetch the seed")?),
         }
     }
 
-    /// Tells the seed's server that it need not hand out the seed any more. The server may be gone, so a failure is only logged.
-    pub(super) async fn report_joined(&self) {
-        let Some((url, _)) = &self.url else { return };
-        // The machine must not lose its seed in a power cut, once it cannot fetch it again.
-        let is_kept = std::fs::File::open(&self.file).and_then(|file| Ok(rustix::fs::syncfs(file)?)).is_ok();
-        let http = Http::new(HttpOptions::default(), None).client();
-        if is_kept && let Err(error) = http.delete(url).timeout(TIMEOUT).send().await {
+    /// Keeps a copy of the seed that the machine has joined with, and then tells its server that it need not hand it out any more.
+    /// That server may be gone, so a failure to reach it is only logged.
+    pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
+        write_secret(&self.copy, seed.to_json().as_bytes()).failing_to("keep the seed")?;
+        let Some((url, _)) = &self.url else { return Ok(()) };
+        if let Err(error) = Http::new(HttpOptions::default(), None).client().delete(url).timeout(TIMEOUT).send().await {
             tracing::warn!("the seed's server was not told that this machine has joined: {}", error.without_url());
         }
+        Ok(())
     }
 }
 

@@ -88,7 +88,8 @@ impl Installation {
             Step::WriteUnit(unit) => shell.feed(&format!("cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path()), &unit.text),
             Step::StartServer => {
                 let (settings, proof) = match first {
-                    None => (String::new(), "identity.pem"),
+                    // An interrupted start may have got its certificate, and not its seat yet.
+                    None => (format!("FIRST_START=--join {}", self.servers.join(",")), "identity.pem"),
                     Some(FirstStart::NewCluster) => ("FIRST_START=--new-cluster".into(), "admin-token"),
                     Some(FirstStart::Join(token)) => {
                         (format!("FIRST_START=--join {}\n{}", self.servers.join(","), variable(&token)), "identity.pem")

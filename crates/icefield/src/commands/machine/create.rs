@@ -8,7 +8,7 @@ use icefield_client::Client;
 use icefield_machine::image::Format;
 use icefield_machine::local::{Bridge, LocalMachine, MachineSettings, SeedForm, has_kvm};
 use icefield_machine::seed::{Network, Seed};
-use icefield_spec::{Bytes, Millis, Name, Pool, Spec};
+use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
 
 use super::join::CONSOLE_PREFIX;
 use super::seed::{SshKeyArgs, free_names, server_urls};
@@ -142,7 +142,16 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     if machines.iter().any(|machine| machine.settings.form.is_fetched()) {
         site.serve_seeds()?;
     }
+    // The cluster may not have noticed yet that a machine is off, so only a new agent shows that it is back.
+    let mut earlier_agents = BTreeMap::new();
+    let nodes = runtime.block_on(client.status(None, connect::NO_WAIT))?.nodes;
     for machine in machines.iter().filter(|machine| machine.process().pid().is_none()) {
+        earlier_agents.extend(
+            nodes
+                .iter()
+                .find(|node| node.name == machine.name)
+                .and_then(|node| Some((node.name.clone(), node.started?))),
+        );
         machine.start(&site.seeds(), &site.seed_url())?;
         output::line(&format!(
             "{} {} boots, at {}",
@@ -155,7 +164,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     if arguments.no_wait {
         return Ok(());
     }
-    runtime.block_on(wait(&client, machines, arguments.timeout))?;
+    runtime.block_on(wait(&client, machines, &earlier_agents, arguments.timeout))?;
     if lacks_services { arguments.apply(&site) } else { Ok(()) }
 }
 
@@ -257,11 +266,17 @@ impl CreateArgs {
 }
 
 /// Waits until the agents of all machines report, and shows what their consoles say meanwhile.
-async fn wait(client: &Client, mut machines: Vec<LocalMachine>, limit: Millis) -> Result<(), CommandError> {
+async fn wait(
+    client: &Client,
+    mut machines: Vec<LocalMachine>,
+    earlier_agents: &BTreeMap<Name, Timestamp>,
+    limit: Millis,
+) -> Result<(), CommandError> {
     let began = Instant::now();
     let mut said: BTreeMap<Name, String> = BTreeMap::new();
     loop {
-        let nodes = client.status(None, connect::NO_WAIT).await?.nodes;
+        let mut nodes = client.status(None, connect::NO_WAIT).await?.nodes;
+        nodes.retain(|node| node.started.as_ref() != earlier_agents.get(&node.name));
         let state_of =
             |machine: &LocalMachine| nodes.iter().find(|node| node.name == machine.name).map(|node| node.state);
         let is_up = |machine: &mut LocalMachine| {
