@@ -220,6 +220,14 @@ fn a_copied_disk_becomes_a_node_of_its_own() {
     copy(&cluster.data("original"), &cluster.data("moved"));
     boot(&mut cluster, "moved", "web");
     until_says(&cluster, "moved", "this machine is web-1", 1);
+
+    // A machine that was removed comes back with a new seed.
+    cluster.kill("copy");
+    cluster.environment.ok(["node", "remove", "web-2", "--force"]);
+    cluster.environment.ok(["machine", "seed", "web", "--shared", "--out", "seeds/new"]);
+    boot(&mut cluster, "copy", "new/web");
+    until_says(&cluster, "copy", "has joined as web-2", 2);
+    cluster.until_heard(&["web-2"]);
 }
 
 #[test]

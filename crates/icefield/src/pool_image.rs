@@ -56,9 +56,22 @@ pub(crate) enum ImageOrigin {
     Fetched,
 }
 
+/// Returns the folder with the newest image of each pool and format that was made of a root file system.
+pub(crate) fn image_folder() -> Result<PathBuf, CommandError> {
+    Ok(std::path::absolute(home()?.join("pool-images"))?)
+}
+
 /// Returns a pool of a spec, or an error that suggests one.
 pub(crate) fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, CommandError> {
     spec.pools.get(name).ok_or_else(|| {
+        if let Some((pool, declared)) =
+            name.as_str().rsplit_once('-').and_then(|(pool, _)| spec.pools.get_key_value(pool))
+        {
+            return CommandError::new(format!(
+                "there is no pool {name}, and pool {pool} has only {pool}-1 to {pool}-{}",
+                declared.count
+            ));
+        }
         let error = CommandError::new(format!("there is no pool {name}"));
         match icefield_spec::nearest(name.as_str(), spec.pools.keys().map(Name::as_str)) {
             Some(near) => error.hint(format!("did you mean {near}?")),
@@ -143,20 +156,25 @@ impl ImageOptions {
             return Err(CommandError::new("images in a cache must be signed")
                 .hint("--key FILE stores and fetches them, --trusted-key KEY only fetches"));
         }
-        let all = std::path::absolute(home()?.join("pool-images"))?;
+        let all = image_folder()?;
         fs::create_dir_all(&all)?;
+        // An image has files that only root may read, and an unpacked one has programs that are setuid root.
+        fs::set_permissions(&all, Permissions::from_mode(0o700))?;
         // Two commands at once would build the same image twice, and delete each other's drafts.
         let lock = File::create(all.join(".lock"))?;
-        lock.lock()?;
+        if lock.try_lock().is_err() {
+            view.note("waiting for another command that builds an image …");
+            lock.lock()?;
+        }
         let (folder, work) = (all.join(path.as_str()), all.join(".work"));
         let runtime = connect::runtime()?;
         let mut origin = ImageOrigin::Unchanged;
-        if !folder.exists() {
-            let (scratch, draft) = (work.join("scratch"), work.join("image"));
+        if !image.format.disk.into_iter().chain(["kernel", "initrd", "cmdline"]).all(|file| folder.join(file).exists())
+        {
+            // The tools of a killed command may still be at work, so these folders have names of their own.
+            let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));
             delete(&work);
             fs::create_dir_all(&scratch)?;
-            // The unpacked root has programs that are setuid root.
-            fs::set_permissions(&work, Permissions::from_mode(0o700))?;
             let fetched =
                 cache.as_ref().map(|cache| runtime.block_on(cache.get_folder(&path, &trusted, &scratch, &draft)));
             origin =

@@ -79,7 +79,11 @@ impl Destination {
         }
         let packed = info.file_name().map(|name| folder.nar(name)).transpose()?.flatten();
         let mut nar = tempfile::tempfile_in(scratch)?;
-        decompress(&packed.ok_or(io::ErrorKind::NotFound)?.file, info, nar.try_clone()?)?;
+        decompress(
+            &packed.ok_or_else(|| io::Error::other(format!("the cache lacks the file {}", info.url)))?.file,
+            info,
+            nar.try_clone()?,
+        )?;
         nar.rewind()?;
         unpack(nar, to).map(|()| true)
     }

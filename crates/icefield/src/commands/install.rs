@@ -44,7 +44,7 @@ pub(crate) struct InstallArgs {
     /// The name of its node and its server; by default its host name
     #[arg(long)]
     name: Option<Name>,
-    /// Its address for the other machines; by default its only private one
+    /// Its address for the other machines; by default its only private one, or else that of --on
     #[arg(long)]
     address: Option<IpAddr>,
     /// Join the cluster of --server with this token, or with the one in @FILE, instead of making one with your login
@@ -86,7 +86,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
     let survey = Survey::of(&shell).map_err(|error| {
         CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
-            .hint("it needs root, or sudo without a password")
+            .hint("it needs root or sudo without a password, and on another machine a login by SSH; --ssh gives options for that")
     })?;
     let installation = arguments.installation(cluster, &survey, place)?;
     let steps = installation.steps(&survey);
@@ -98,6 +98,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     } else {
         format!("the cluster at {}", installation.servers[0])
     };
+    if steps.is_empty() {
+        output::line(&format!("{} {name} is {roles} already", style("✓").green()))?;
+        return if arguments.new_cluster && !arguments.dry_run {
+            take_admin_token(&shell, &installation).map(|()| 0)
+        } else {
+            Ok(0)
+        };
+    }
     output::line(&format!("{place} becomes {roles} of {of}, as {name} at {address}:"))?;
     for step in &steps {
         output::line(&format!("{} {step}", style("+").green()))?;
@@ -177,7 +185,8 @@ impl InstallArgs {
             ))
             .hint("docs/install.md shows how to remove Icefield from it, with its data"));
         }
-        let address = self.address.or_else(|| survey.address()).ok_or_else(|| {
+        let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
+        let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
                 .hint("--address names one")

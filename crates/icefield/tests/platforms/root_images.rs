@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::XattrFlags;
 use serde_json::Value;
 
 use crate::common::{Outcome, TestEnvironment};
@@ -95,6 +96,12 @@ fn an_image_is_built_once_for_all_who_share_a_cache() {
     environment.write("root/etc/motd", "new");
     assert_eq!(result(&build(&environment, "anna", &[])).0, "built");
     assert!(!built.exists(), "the earlier image is deleted");
+    // This is the capability `cap_net_raw=ep`.
+    let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    rustix::fs::setxattr(environment.path("root/etc/motd"), "security.capability", &capability, XattrFlags::empty())
+        .unwrap();
+    assert_eq!(result(&build(&environment, "anna", &[])).0, "built");
+    assert_eq!(result(&build(&environment, "anna", &[])).0, "unchanged");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::seed::Seed;
 /// The identity on a machine's disk, compared with the token of its seed.
 #[derive(Debug, Clone)]
 pub(super) struct Membership {
-    node: Name,
+    pub(super) node: Name,
     /// True if the identity was issued for this token.
     has_used_token: bool,
     /// True if the token names an authority that the machine trusts.
@@ -40,7 +40,7 @@ pub(super) enum Course {
     Stay,
     /// It joins for the first time.
     Join,
-    /// It has a new token for its own name. It tries that once, and otherwise stays.
+    /// It has a new token, perhaps because it was removed. It asks for its own name with that, and otherwise stays.
     Rejoin,
     /// Its disk is that of another node. It waits until it has joined as the right one.
     Replace,
@@ -58,8 +58,8 @@ impl Course {
         match &seed.node {
             _ if has_new_token && !member.knows_cluster => Self::Replace,
             Some(node) if *node != member.node => Self::Replace,
-            Some(_) if has_new_token => Self::Rejoin,
             None if has_moved => Self::ReplaceIfAdmitted,
+            _ if has_new_token => Self::Rejoin,
             Some(_) | None => Self::Stay,
         }
     }
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(course(Some("web-1"), reseeded.clone(), false, true), Course::Rejoin);
         assert_eq!(course(Some("web-1"), reseeded.clone(), false, false), Course::Replace);
         assert_eq!(course(Some("web-2"), reseeded.clone(), true, true), Course::Replace);
-        assert_eq!(course(None, reseeded, false, true), Course::Stay);
+        assert_eq!(course(None, reseeded, false, true), Course::Rejoin);
         assert_eq!(course(None, moved, true, true), Course::ReplaceIfAdmitted);
         assert_eq!(course(None, record("first", None), true, true), Course::Stay);
     }

@@ -115,7 +115,9 @@ impl Boot {
 
         let membership = Membership::read(&self.data, &token)?;
         let course = Course::of(&seed, membership.as_ref(), (&before, &record));
-        let is_new = match self.follow(course, &seed, &token).await {
+        let name =
+            membership.filter(|_| course == Course::Rejoin).map(|member| member.node).or_else(|| seed.node.clone());
+        let is_new = match self.follow(course, &Seed { node: name, ..seed.clone() }, &token).await {
             Ok(is_new) => is_new,
             // The machine must come up without servers, so the new token waits for its next start.
             Err(_) if course == Course::Rejoin => {

@@ -38,12 +38,19 @@ mkdir root
 root=$(realpath root)
 trap 'chmod -R u+rwX "$root"; rm -rf --one-file-system "$root"' EXIT
 unpack() {
-  tar -x -p --numeric-owner --xattrs --xattrs-include=security.capability --anchored --exclude='./dev/*' --exclude='dev/*' -C root "$@"
+  set -- tar -x -p --numeric-owner --anchored --exclude='./dev/*' --exclude='dev/*' -C root "$@"
+  if [ -d "$source" ]; then
+    tar -c --numeric-owner --xattrs --one-file-system -C "$source" . | "$@"
+  else
+    "$@" -f "$source"
+  fi
 }
-if [ -d "$source" ]; then
-  tar -c --numeric-owner --xattrs --one-file-system -C "$source" . | unpack
+if [ -z "${FAKEROOTKEY:-}" ]; then
+  unpack --xattrs --xattrs-include=security.capability
 else
-  unpack -f "$source"
+  # Under fakeroot, a file that tar creates for its extended attributes loses its type. So the files come first.
+  unpack
+  unpack --xattrs --xattrs-include=security.capability --overwrite
 fi
 
 # Prints the path of a file of the root. A link in there must not lead us to the files of this computer.

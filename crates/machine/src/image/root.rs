@@ -67,9 +67,9 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
         found if found.is_dir() => {
             // Times are left out, so that a copy of the folder is the same input.
             let mut tar = Command::new("tar");
-            tar.args(["-c", "--sort=name", "--mtime=@0", "--numeric-owner", "--one-file-system", "-C"])
-                .arg(root)
-                .arg(".");
+            tar.args(["-c", "--sort=name", "--mtime=@0", "--pax-option=exthdr.name=%d/%f,delete=atime,delete=ctime"]);
+            tar.args(["--xattrs", "--xattrs-include=security.capability", "--numeric-owner", "--one-file-system"]);
+            tar.arg("-C").arg(root).arg(".");
             let mut tar = tar.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
             let hash = hash_of(tar.stdout.take().expect("it is piped"));
             if tar.wait()?.success() { hash } else { Err(io::Error::other("tar cannot read all of it")) }

@@ -52,7 +52,7 @@ pub enum FirstStart {
 }
 
 impl Installation {
-    /// Returns the steps for a machine in the state `survey`.
+    /// Returns the steps for a machine in the state `survey`; none if it runs all of this already.
     pub fn steps(&self, survey: &Survey) -> Vec<Step> {
         let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
         // A program of a package manager is used where it is, so that upgrades of the package reach it.
@@ -61,15 +61,14 @@ impl Installation {
         if path == PROGRAM && !is_same(&survey.installed) {
             steps.push(Step::CopyProgram);
         }
-        if self.server {
-            let unit = Unit::of_server(path, &self.name, self.address);
-            steps.extend([Step::CreateUser, Step::WriteUnit(unit), Step::StartServer]);
+        let keeps_program = steps.is_empty();
+        let server = Unit::of_server(path, &self.name, self.address);
+        if self.server && !(keeps_program && survey.server.is_some() && survey.runs(&server)) {
+            steps.extend([Step::CreateUser, Step::WriteUnit(server), Step::StartServer]);
         }
-        if self.agent {
-            steps.extend([
-                Step::WriteUnit(Unit::of_agent(path, &self.name, self.address, &self.servers)),
-                Step::StartAgent,
-            ]);
+        let agent = Unit::of_agent(path, &self.name, self.address, &self.servers);
+        if self.agent && !(keeps_program && survey.node.is_some() && survey.runs(&agent)) {
+            steps.extend([Step::WriteUnit(agent), Step::StartAgent]);
         }
         steps
     }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
-use ring::digest::{Context, SHA256};
+use ring::digest::{Context, SHA256, digest};
 
 use super::replace::TIMER;
 use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit};
@@ -73,6 +73,8 @@ pub struct Survey {
     pub server: Option<String>,
     /// The name of the node that has joined from this machine; empty if its unit does not tell.
     pub node: Option<String>,
+    /// The hashes of the files of those units that run, and whose program has not been replaced since their start.
+    pub(super) running: Vec<String>,
     /// True if an upgrade is neither confirmed nor undone yet.
     pub is_upgrading: bool,
 }
@@ -95,6 +97,11 @@ impl Survey {
             for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
             [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
             [ -f {AGENT_DATA}/identity.pem ] && echo "node=$(command_of {agent} | sed -n 's/.* --node \([a-z0-9-]*\) .*/\1/p')"
+            for unit in {server} {agent}; do
+              program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
+                [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
+                echo "running-$unit=$(sha256sum < /etc/systemd/system/$unit.service | cut -c -64)"
+            done
             systemctl -q is-active {TIMER}.timer 2>/dev/null && echo upgrading=
             true"#
         ))?;
@@ -110,8 +117,14 @@ impl Survey {
             units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),
             server: text("server"),
             node: text("node"),
+            running: [server, agent].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
             is_upgrading: facts.contains_key("upgrading"),
         })
+    }
+
+    /// Returns true if the machine runs exactly this unit.
+    pub(super) fn runs(&self, unit: &Unit) -> bool {
+        self.running.contains(&HEXLOWER.encode(digest(&SHA256, unit.text.as_bytes()).as_ref()))
     }
 
     /// Returns the address for the cluster's traffic: the only private one of IPv4, or else the only one of IPv4 or at all. Returns

@@ -87,8 +87,10 @@ impl LocalMachine {
         run(command.arg(DISK).current_dir(&folder)).failing_to("create a disk")?;
         let mut command = Command::new("qemu-img");
         command.args(["resize", "-q", DISK, &settings.disk.get().next_multiple_of(1 << 20).to_string()]);
-        run(command.current_dir(&folder))
-            .failing_to(format_args!("make a disk of {}, which must hold the image", settings.disk))?;
+        let too_small = |_| {
+            io::Error::other(format!("a disk of {} cannot be made; it must be larger than the image", settings.disk))
+        };
+        run(command.current_dir(&folder)).map_err(too_small)?;
         icefield_client::write_secret(&folder.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;
         Ok(Self { name, settings, folder })
     }

@@ -15,7 +15,7 @@ const PROGRAM: &str = "qemu-system-x86_64";
 pub(super) const DISK: &str = "disk.qcow2";
 pub(super) const CONSOLE: &str = "console.sock";
 pub(super) const CONSOLE_LOG: &str = "console.log";
-/// The file with the seed in the form that QEMU hands over, so that no token is on its command line.
+/// The file with the seed in the form that QEMU hands over, so that no secret is on its command line.
 const HANDED_OVER: &str = "seed";
 
 /// Returns true if QEMU can run the firmware with KVM. Within other virtual machines, `/dev/kvm` may exist and hang.
@@ -62,9 +62,13 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, ur
         SeedForm::Kernel => {
             let options = fs::read_to_string(settings.image.join("cmdline"))?;
             command.arg("-kernel").arg(settings.image.join("kernel")).arg("-initrd").arg(settings.image.join("initrd"));
-            command.args(["-append", &format!("{} {}", options.trim(), seed.boot_word(url))])
+            hand_over(format!("[machine]\nappend = \"{} {}\"\n", options.trim(), seed.boot_word(url)).as_bytes())?;
+            command.args(["-readconfig", HANDED_OVER])
         }
-        SeedForm::Serial => command.args(["-smbios", &format!("type=1,serial={}", seed.boot_word(url))]),
+        SeedForm::Serial => {
+            hand_over(format!("[smbios]\ntype = \"1\"\nserial = \"{}\"\n", seed.boot_word(url)).as_bytes())?;
+            command.args(["-readconfig", HANDED_OVER])
+        }
         SeedForm::Smbios => {
             let encoded = BASE64.encode(seed.to_json().as_bytes());
             hand_over(format!("io.systemd.credential.binary:{CREDENTIAL}={encoded}").as_bytes())?;

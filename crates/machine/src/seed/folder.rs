@@ -3,6 +3,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::OFlags;
+
 use super::Seed;
 use super::nocloud::Delivery;
 use crate::system::{Failing as _, read_small};
@@ -37,6 +39,16 @@ impl SeedFolder {
     /// Returns the folder itself.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Creates the folder, and keeps others from choosing names in it until the returned file is closed.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn lock(&self) -> io::Result<File> {
+        let folder =
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.path).and_then(|()| File::open(&self.path));
+        folder.and_then(|folder| folder.lock().map(|()| folder)).failing_to(format_args!("use {}", self.path.display()))
     }
 
     /// Returns true if there is a seed of this name.
@@ -80,7 +92,11 @@ impl SeedFolder {
     fn note_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
         let Some(key) = &seed.host_key else { return Ok(()) };
         let address = seed.network.as_ref().map(|network| format!(",{}", network.address.addr())).unwrap_or_default();
-        let mut file = File::options().create(true).append(true).open(self.path.join("known_hosts"))?;
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+            .open(self.path.join("known_hosts"))?;
         file.write_all(format!("{name}{address} {}\n", key.public).as_bytes())
     }
 

@@ -43,6 +43,9 @@ pub struct Seed {
     pub servers: Vec<String>,
     /// The join token.
     pub token: String,
+    /// The time when the token expires. From then on the seed is not handed out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends: Option<Timestamp>,
     /// The machine's static address; `None` for DHCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,
@@ -96,6 +99,7 @@ impl Seed {
             node,
             servers,
             token: token.reveal(),
+            ends: None,
             network: None,
             zone: None,
             authorized_keys: Vec::new(),

@@ -1,7 +1,8 @@
 //! The HTTP server for the seeds of a folder.
 //!
 //! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can
-//! read the URL in `/proc/cmdline`, so from then on the seed is no longer handed out. A seed that many machines share stays.
+//! read the URL in `/proc/cmdline`, so from then on the seed is no longer handed out. A seed that many machines share stays
+//! until its token expires.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -19,6 +20,7 @@ use tokio::net::TcpListener;
 
 use super::nocloud::Delivery;
 use super::{Seed, SeedFolder};
+use crate::system::now;
 
 const LIMITS: Limits = Limits {
     connections: 8_192,
@@ -84,12 +86,15 @@ impl SeedServer {
         }
         let name = index.names.get(id)?.clone();
         let seed = self.folder.read(&name).ok()?.filter(|seed| seed.id == id && !self.folder.is_spent(&name))?;
-        Some((name, seed))
+        seed.ends.is_none_or(|ends| now() < ends).then_some((name, seed))
     }
 
     fn answer(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
         let (id, file) = path.trim_start_matches('/').split_once('/').ok_or(StatusCode::NOT_FOUND)?;
         let (name, seed) = self.find(id).ok_or(StatusCode::NOT_FOUND)?;
+        if matches!(file, "user-data" | SeedFolder::JSON) {
+            tracing::info!("{file} of {name} is asked for");
+        }
         match (method, file) {
             (&Method::GET, SeedFolder::JSON) => Ok(seed.to_json()),
             (&Method::GET, _) => seed.nocloud_file(file, Delivery::Fetched).ok_or(StatusCode::NOT_FOUND),
@@ -140,6 +145,8 @@ mod tests {
         folder.write("web-1", &own, None).unwrap();
         folder.write("web", &shared, None).unwrap();
         assert!(folder.write("web", &own, None).is_err(), "a seed is not overwritten");
+        let expired = Seed { ends: Some(now()), ..sample(None, b"a") };
+        folder.write("db", &expired, None).unwrap();
         let start = || SeedServer { folder: folder.clone(), index: Mutex::default() };
         let server = start();
         for file in FILES.into_iter().chain(FILES) {
@@ -154,6 +161,7 @@ mod tests {
             server.answer(&Method::DELETE, &format!("/{}/", seed.id)).unwrap();
         }
         for server in [server, start()] {
+            assert!(server.find(&expired.id).is_none());
             let get = |seed: &Seed| server.answer(&Method::GET, &format!("/{}/seed.json", seed.id));
             assert_eq!((get(&own), get(&shared)), (Err(StatusCode::NOT_FOUND), Ok(shared.to_json())));
         }

@@ -33,9 +33,10 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
     if !io::stdin().is_terminal() {
         return Err(CommandError::new("the console needs a terminal").hint("--log prints what it has shown"));
     }
-    let mut screen = machine
-        .console()
-        .map_err(|_| CommandError::new(format!("{name} is off")).hint("--log prints what it showed last"))?;
+    let mut screen = machine.console().map_err(|_| {
+        CommandError::new(format!("{name} is off"))
+            .hint(format!("`icefield machine start {name}` switches it on; --log prints what it showed last"))
+    })?;
     let keyboard = screen.try_clone()?;
     output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to leave"))?;
     let terminal = RawTerminal::enter()?;

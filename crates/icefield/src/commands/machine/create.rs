@@ -20,7 +20,7 @@ use crate::commands::join_token::{self, TokenHolder};
 use crate::paint::{one_line, style};
 use crate::pool_image::{ImageOptions, PoolImage, find_pool};
 use crate::source::Source;
-use crate::{connect, output};
+use crate::{connect, output, render};
 
 /// The memory in bytes that a machine has for its system, besides that for replicas.
 const SYSTEM_MEMORY: u64 = 512 << 20;
@@ -31,6 +31,8 @@ const TOKEN_VALIDITY: Millis = Millis::new(24 * 3_600_000);
 ///
 /// It builds the pool's image, and gives each machine a seed and a disk that holds only its differences from the image. Machines
 /// that exist already count, and are switched on if they are off. They keep running when the command ends.
+///
+/// Each machine has the pool's processors, and its memory with 512 MiB more for the system.
 ///
 /// Without --server, the machines get a cluster of their own: its server runs on this computer, you are logged in to it, and
 /// FILE is applied once the first machines are ready. This needs root, for the machines' network.
@@ -139,8 +141,13 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
         runtime.block_on(arguments.add(&site, &client, (pool, image), missing, &keys))?;
     }
     let machines = of_pool(&site)?;
-    if machines.iter().any(|machine| machine.settings.form.is_fetched()) {
-        site.serve_seeds()?;
+    if existing > 0 {
+        let keep = if keys.is_empty() { "" } else { "; only new ones get --ssh-key" };
+        output::line(&format!(
+            "{} of {} here already{keep}",
+            render::count(existing.into(), "machine"),
+            arguments.pool
+        ))?;
     }
     // The cluster may not have noticed yet that a machine is off, so only a new agent shows that it is back.
     let mut earlier_agents = BTreeMap::new();
@@ -152,13 +159,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
                 .find(|node| node.name == machine.name)
                 .and_then(|node| Some((node.name.clone(), node.started?))),
         );
-        machine.start(&site.seeds(), &site.seed_url())?;
-        output::line(&format!(
-            "{} {} boots, at {}",
-            style("…").yellow(),
-            machine.name,
-            site.bridge().address(machine.settings.slot).addr()
-        ))?;
+        site.switch_on(machine)?;
     }
     drop(lock);
     if arguments.no_wait {
@@ -214,7 +215,7 @@ impl CreateArgs {
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
             output::line(&format!(
-                "{} KVM does not work here, so the machines are emulated and take minutes to boot",
+                "{} KVM does not work here, so the machines are emulated and take minutes to boot; `icefield machine console NAME --log` shows how far one is",
                 style("!").yellow()
             ))?;
         }

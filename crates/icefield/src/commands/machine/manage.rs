@@ -9,9 +9,10 @@ use icefield_spec::{Bytes, Name};
 use serde::Serialize;
 
 use super::site::Site;
-use crate::args::JsonArgs;
+use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::commands::apply::confirmed;
+use crate::pool_image::image_folder;
 use crate::render::{Table, count};
 use crate::{connect, output};
 
@@ -95,7 +96,18 @@ pub(super) fn stop(name: &Name) -> Result<(), CommandError> {
     let _lock = Site::lock()?;
     let machine = Site::require()?.machine(name)?;
     machine.process().kill()?;
-    output::line(&format!("{name} is without power; `icefield machine create {}` gives it back", machine.settings.pool))
+    output::line(&format!("{name} is without power; `icefield machine start {name}` gives it back"))
+}
+
+pub(super) fn start(name: &Name) -> Result<(), CommandError> {
+    let _lock = Site::lock()?;
+    let machine = Site::require()?.machine(name)?;
+    let site = Site::start(&ClusterArgs { server: Vec::new() })?;
+    if machine.process().pid().is_some() {
+        output::line(&format!("{name} is on already"))
+    } else {
+        site.switch_on(&machine)
+    }
 }
 
 pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
@@ -110,7 +122,10 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
     let ends_cluster = arguments.all && site.has_own_server();
     let question = format!(
         "Delete {} with all data{}?",
-        count(machines.len() as u64, "machine"),
+        match arguments.all {
+            true => count(machines.len() as u64, "machine"),
+            false => machines.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", "),
+        },
         if ends_cluster { ", and their cluster" } else { "" }
     );
     if !arguments.yes && !confirmed(&question)? {
@@ -136,5 +151,10 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
             );
         }
     }
-    if arguments.all { site.delete() } else { Ok(()) }
+    if !arguments.all {
+        return Ok(());
+    }
+    site.delete()?;
+    let cluster = if ends_cluster { ", their cluster and your login to it are" } else { " is" };
+    output::line(&format!("their network{cluster} deleted; images stay in {}", image_folder()?.display()))
 }

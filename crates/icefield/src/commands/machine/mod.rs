@@ -34,8 +34,13 @@ enum MachineCommand {
         json: JsonArgs,
     },
     Console(console::ConsoleArgs),
-    /// Cuts the power of a virtual machine; `icefield machine create` switches it on again
+    /// Cuts the power of a virtual machine; its disk stays
     Stop {
+        /// The machine
+        name: Name,
+    },
+    /// Switches a virtual machine on again, with its network and its own cluster if they are gone
+    Start {
         /// The machine
         name: Name,
     },
@@ -57,6 +62,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::List { json } => manage::list(json),
         MachineCommand::Console(arguments) => console::run(&arguments),
         MachineCommand::Stop { name } => manage::stop(&name),
+        MachineCommand::Start { name } => manage::start(&name),
         MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),

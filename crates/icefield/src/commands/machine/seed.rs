@@ -47,7 +47,7 @@ pub(super) struct SeedArgs {
     #[command(flatten)]
     keys: SshKeyArgs,
     /// A static address instead of DHCP: that of the node, or of POOL-1, from which the others count up
-    #[arg(long, value_name = "ADDRESS/PREFIX", help_heading = "Network")]
+    #[arg(long, value_name = "ADDRESS/PREFIX", value_parser = with_prefix, help_heading = "Network")]
     address: Option<IpNet>,
     /// The interface for that address
     #[arg(long, value_name = "NAME", default_value = "eth0", requires = "address", help_heading = "Network")]
@@ -93,14 +93,20 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     let client = connect::require(cluster)?;
     let keys = arguments.keys.read()?;
     let folder = SeedFolder::new(&arguments.out);
-    let (servers, wanted, token) = connect::runtime()?.block_on(async {
-        let servers = server_urls(&client).await?;
-        let (holder, wanted) = arguments.choose(&client, &folder).await?;
-        Ok::<_, CommandError>((servers, wanted, join_token::create(&client, holder, arguments.valid).await?))
-    })?;
+    let _lock = folder.lock()?;
+    let runtime = connect::runtime()?;
+    let servers = runtime.block_on(server_urls(&client))?;
+    let (holder, wanted) = runtime.block_on(arguments.choose(&client, &folder))?;
+    let effect = match &holder {
+        TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
+        TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
+    };
+    let token = runtime.block_on(join_token::create(&client, holder, arguments.valid))?;
     let name_of = |seed: &WantedSeed| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
+    let ends = Some(connect::now() + arguments.valid);
     for one in &wanted {
         let seed = Seed {
+            ends,
             network: one.network.clone(),
             zone: arguments.zone.clone(),
             authorized_keys: keys.clone(),
@@ -114,7 +120,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     };
     let (done, seeds, out) = (style("✓").green(), count(wanted.len() as u64, "seed"), arguments.out.display());
     output::line(&format!(
-        "{done} {seeds} in {out}: {which}; the join token {} ends in {}",
+        "{done} {seeds} in {out}: {which}; the join token {} {effect}, and ends in {}",
         token.id(),
         arguments.valid
     ))
@@ -144,12 +150,16 @@ impl SeedArgs {
             let seed = WantedSeed { node: Some(name.clone()), network: self.network(name, 0)? };
             return Ok((TokenHolder::Node(Some(name.clone())), vec![seed]));
         }
-        let pool = find_pool(&spec, name)?;
+        find_pool(&spec, name)?;
         let holder = |limit| TokenHolder::Pool(PoolLimit { name: name.clone(), limit });
-        if self.shared {
-            return Ok((holder(self.count.unwrap_or(pool.count)), vec![WantedSeed { node: None, network: None }]));
-        }
         let nodes = client.status(None, connect::NO_WAIT).await?.nodes;
+        if self.shared {
+            // With --count, the token may outlast machines that are replaced.
+            let limit = self
+                .count
+                .map_or_else(|| free_names(&nodes, name, None, |_| false).map(|free| free.len() as u32), Ok)?;
+            return Ok((holder(limit), vec![WantedSeed { node: None, network: None }]));
+        }
         let names = free_names(&nodes, name, self.count, |node| folder.has(node.as_str()))?;
         let wanted = names
             .into_iter()
@@ -160,6 +170,9 @@ impl SeedArgs {
 
     fn network(&self, node: &Name, steps: u32) -> Result<Option<Network>, CommandError> {
         let Some(address) = self.address else { return Ok(None) };
+        if self.gateway.is_some_and(|gateway| gateway.is_ipv4() != address.addr().is_ipv4()) {
+            return Err(CommandError::new("--address and --gateway must both be of IPv4, or both of IPv6"));
+        }
         let first =
             Network { interface: self.interface.clone(), address, gateway: self.gateway, dns: self.dns.clone() };
         first.shifted(steps).map(Some).ok_or_else(|| {
@@ -201,10 +214,14 @@ pub(super) fn free_names(
         return Err(CommandError::new(format!(
             "pool {pool} has {free} without a machine or a seed, and that is not enough for {wanted}"
         ))
-        .hint("raise its count and apply the file, or free a name with `icefield node remove NAME`"));
+        .hint("raise its count and apply the file, free a name with `icefield node remove NAME`, or delete seeds that were never used"));
     }
     free.truncate(wanted);
     Ok(free)
+}
+
+fn with_prefix(text: &str) -> Result<IpNet, &'static str> {
+    text.parse().map_err(|_| "write it with the length of its network's prefix, like 10.0.0.11/24")
 }
 
 fn plain_url(text: &str) -> Result<String, &'static str> {

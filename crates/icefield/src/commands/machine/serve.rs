@@ -12,8 +12,9 @@ use crate::{connect, output};
 
 /// Hands out the seeds of a folder by HTTP, to machines that boot with their URLs
 ///
-/// Each seed has a secret URL, and is handed out until its machine has joined. Machines that have joined do not ask again.
-/// cloud-init speaks plain HTTP here, so listen only on a network that strangers cannot read.
+/// Each seed has a secret URL, and is handed out until its token expires, or until the one machine that it is for has joined by
+/// that URL. Machines that have joined do not ask again. cloud-init speaks plain HTTP here, so listen
+/// only on a network that strangers cannot read.
 #[derive(Debug, Args)]
 pub(super) struct ServeSeedsArgs {
     /// The folder that `icefield machine seed` wrote

@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::commands::login::log_in;
-use crate::connect;
 use crate::home::home;
 use crate::login_file::LoginFile;
+use crate::paint::style;
 use crate::pool_image::PoolImage;
+use crate::{connect, output};
 
 /// The port at which machines get their seeds.
 const SEED_PORT: u16 = 7780;
@@ -133,7 +134,7 @@ impl Site {
         command.args([
             "server",
             "--name",
-            "host",
+            "this-computer",
             "--new-cluster",
             "--listen",
             &format!("{}:{SERVER_PORT}", self.bridge().host()),
@@ -155,8 +156,18 @@ impl Site {
         }
     }
 
+    /// Switches a machine on, unless it runs.
+    pub(super) fn switch_on(&self, machine: &LocalMachine) -> Result<(), CommandError> {
+        if machine.settings.form.is_fetched() {
+            self.serve_seeds()?;
+        }
+        machine.start(&self.seeds(), &self.seed_url())?;
+        let (name, address) = (&machine.name, self.bridge().address(machine.settings.slot).addr());
+        output::line(&format!("{} {name} boots, at {address}", style("…").yellow()))
+    }
+
     /// Starts the server for seeds, unless it runs.
-    pub(super) fn serve_seeds(&self) -> Result<(), CommandError> {
+    fn serve_seeds(&self) -> Result<(), CommandError> {
         let mut command = Command::new(crate::own_binary());
         command
             .args(["machine", "serve", "--listen", &format!("{}:{SEED_PORT}", self.bridge().host())])
@@ -236,7 +247,7 @@ impl Site {
         }
     }
 
-    pub(super) fn seed_url(&self) -> String {
+    fn seed_url(&self) -> String {
         format!("http://{}:{SEED_PORT}", self.bridge().host())
     }
 

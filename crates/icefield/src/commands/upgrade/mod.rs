@@ -68,8 +68,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     }
     let outcome = |upgraded: usize| {
         let (upgraded, left) = (count(upgraded as u64, "machine"), count(skipped.len() as u64, "machine"));
-        output::line(&format!("{} {upgraded} upgraded, {current} had this program already", style("✓").green()))?;
-        if skipped.is_empty() { Ok(0) } else { Err(CommandError::new(format!("{left} left out; see above"))) }
+        let summary = format!("{upgraded} upgraded, {current} had this program already");
+        match skipped.is_empty() {
+            true => output::line(&format!("{} {summary}", style("✓").green())).map(|()| 0),
+            false => Err(CommandError::new(format!("{left} left out; {summary}"))),
+        }
     };
     if due.is_empty() {
         return outcome(0);
@@ -85,6 +88,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     let trial = Trial::new(&client, &runtime, &program, arguments);
     let mut done: Vec<&Candidate> = Vec::new();
     for wave in waves {
+        let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
+        output::line(&format!("{} copying the program to {names}, and restarting", style("…").yellow()))?;
         let mut failures = Vec::new();
         for (machine, result) in wave.iter().zip(trial.upgrade(wave)?) {
             match result {
