@@ -60,13 +60,19 @@ fn every_parameter_takes_what_it_says_it_takes() {
         [&["daemon", "percent", "confirm", "flake"], &["replicas", "spread", "singleton", "count", "hold", "nixpkgs"]];
     for function in docs() {
         for excluded in excluded {
-            let is_excluded = |name| excluded.contains(&name) && (function.name, name) != ("pool", "count");
+            let is_excluded = |name| match (function.name, name) {
+                ("pool", "count") => false,
+                ("base", "root") => true,
+                _ => excluded.contains(&name),
+            };
             let given = function.parameters.iter().filter(|parameter| !is_excluded(parameter.name));
             let arguments: Vec<String> =
                 given.map(|parameter| format!("{} = {}", parameter.name, parameter.kind)).collect();
             works(function.name, &format!("x = {}({})", function.name, arguments.join(", ")));
         }
     }
+    // A root excludes all other settings.
+    works("base", r#"x = base("std", root = "debian.tar")"#);
 }
 
 #[test]

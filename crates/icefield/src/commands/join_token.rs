@@ -10,8 +10,8 @@ use crate::{connect, output, render};
 
 /// Makes, lists or revokes tokens for machines that join
 ///
-/// Each token is valid for a short time, and for one machine or a number of a pool's. It names the cluster's authority, so that a machine cannot be lured
-/// into another cluster.
+/// Each token is valid for a short time, and for one machine or for several of a pool. It names the cluster's authority, so
+/// that a machine cannot be lured into another cluster.
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {
     #[command(subcommand)]

@@ -27,7 +27,12 @@ impl Replacement {
     pub fn stage(&self, program: &Program) -> io::Result<()> {
         program.stage(&self.shell)?;
         // While the timer of an interrupted upgrade runs, the last good program is the previous one already.
-        self.shell.run(&format!("systemctl -q is-active {TIMER}.timer || [ {PROGRAM} -ef {PROGRAM}.previous ] || ln -f {PROGRAM} {PROGRAM}.previous")).map(drop)
+        self.shell
+            .run(&format!(
+                "systemctl -q is-active {TIMER}.timer || [ {PROGRAM} -ef {PROGRAM}.previous ] ||
+            ln -f {PROGRAM} {PROGRAM}.previous"
+            ))
+            .map(drop)
     }
 
     /// Restarts the units with the staged program. Without [`confirm`](Self::confirm), that is undone after `limit`.
@@ -78,7 +83,8 @@ impl Replacement {
 
     fn undo(&self) -> String {
         format!(
-            "[ {PROGRAM} -ef {PROGRAM}.previous ] || {{ ln -f {PROGRAM}.previous {PROGRAM}.back; mv {PROGRAM}.back {PROGRAM}; }}; systemctl restart {}",
+            "[ {PROGRAM} -ef {PROGRAM}.previous ] || {{ ln -f {PROGRAM}.previous {PROGRAM}.back; mv {PROGRAM}.back {PROGRAM}; }}
+            systemctl restart {}",
             self.units.join(" ")
         )
     }

@@ -90,7 +90,8 @@ impl Survey {
             r#"set +e
             command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null; }}
             echo "host=$(uname -n)"
-            echo "addresses=$(ip -o addr show scope global | awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield)/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
+            echo "addresses=$(ip -o addr show scope global |
+              awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield)/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
             [ -d /run/systemd/system ] && [ ! -e /etc/NIXOS ] && echo systemd=
             [ -f {PROGRAM} ] && echo "installed=$(sha256sum < {PROGRAM} | cut -c -64)"
             [ -f {PACKAGED} ] && echo "packaged=$(sha256sum < {PACKAGED} | cut -c -64)"

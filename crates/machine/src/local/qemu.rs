@@ -65,10 +65,8 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, ur
             hand_over(format!("[machine]\nappend = \"{} {}\"\n", options.trim(), seed.boot_word(url)).as_bytes())?;
             command.args(["-readconfig", HANDED_OVER])
         }
-        SeedForm::Serial => {
-            hand_over(format!("[smbios]\ntype = \"1\"\nserial = \"{}\"\n", seed.boot_word(url)).as_bytes())?;
-            command.args(["-readconfig", HANDED_OVER])
-        }
+        // QEMU takes this only on its command line.
+        SeedForm::Serial => command.args(["-smbios", &format!("type=1,serial={}", seed.boot_word(url))]),
         SeedForm::Smbios => {
             let encoded = BASE64.encode(seed.to_json().as_bytes());
             hand_over(format!("io.systemd.credential.binary:{CREDENTIAL}={encoded}").as_bytes())?;

@@ -84,7 +84,7 @@ enum SeedChoice {
     Volume,
     /// A URL on the kernel's command line
     Kernel,
-    /// A URL as the DMI serial number
+    /// A URL as the DMI serial number. Other users of this computer can see it, and fetch the seed until the machine has joined
     Serial,
     /// A credential of systemd in an SMBIOS string
     Smbios,
@@ -215,7 +215,8 @@ impl CreateArgs {
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
             output::line(&format!(
-                "{} KVM does not work here, so the machines are emulated and take minutes to boot; `icefield machine console NAME --log` shows how far one is",
+                "{} KVM does not work here, so the machines are emulated and take minutes to boot; \
+                 `icefield machine console NAME --log` shows how far one is",
                 style("!").yellow()
             ))?;
         }

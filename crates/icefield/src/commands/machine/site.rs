@@ -94,7 +94,8 @@ impl Site {
                 Some(login) if cluster.server.is_empty() => {
                     let url = login.servers.first().cloned().unwrap_or_default();
                     Err(CommandError::new(format!("you are logged in to the cluster at {url}"))
-                        .hint(format!("--server {url} lets the machines join it; with another ICEFIELD_HOME they get a cluster of their own")))
+                        .hint(format!("--server {url} lets the machines join it"))
+                        .hint("with another ICEFIELD_HOME, they get a cluster of their own"))
                 }
                 _ => Ok(()),
             },
