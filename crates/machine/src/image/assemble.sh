@@ -150,9 +150,21 @@ if has etc/kernel/cmdline; then
 fi
 if [ -z "$disk" ]; then
   # The whole system is the initrd. A disk with the label `icefield` keeps the node's identity and volumes.
-  put etc/fstab <<'END'
-LABEL=icefield /var/lib/icefield auto nofail,x-systemd.device-timeout=10s,x-systemd.before=icefield-agent.service 0 2
+  put etc/fstab </dev/null
+  put $units/icefield-state.service <<'END'
+# With a line in fstab instead, the agent would not start on a machine without that disk.
+[Unit]
+Description=The disk with Icefield's state, if there is one
+After=systemd-udev-trigger.service
+Before=icefield-agent.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=-udevadm settle
+ExecStart=/bin/sh -c 'disk=/dev/disk/by-label/icefield; test ! -e $$disk || mount -o X-mount.mkdir $$disk /var/lib/icefield'
 END
+  link $units/icefield-agent.service.requires/icefield-state.service ../icefield-state.service
   link init /lib/systemd/systemd
   remove boot
   (cd root && find . -print0 | sort -z | cpio -0 -o -H newc --quiet -O ../initrd)
