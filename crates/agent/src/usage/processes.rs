@@ -39,13 +39,18 @@ pub(super) fn sum(tree: &ProcessTree, root: u32) -> Resources {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
     use std::process::{Command, Stdio};
 
     use super::*;
 
     #[test]
     fn descendants_are_added_up() {
-        let mut child = Command::new("sleep").arg("60").stdin(Stdio::null()).spawn().unwrap();
+        let mut shell = Command::new("sh");
+        let mut child =
+            shell.args(["-c", "echo; read _"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        // A program that has only just been started has no memory yet.
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let own = sum(&all(), std::process::id());
         assert!(own.memory.unwrap() > 0, "{own:?}");
         assert_eq!(sum(&all(), u32::MAX), Resources { cpu_time: Some(0), memory: Some(0) });

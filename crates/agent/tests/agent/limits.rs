@@ -92,7 +92,8 @@ async fn a_health_check_has_the_limits_of_its_replica() {
     }
     let groups = fixture.path("groups");
     let mut unit = exec(&["sleep", "1000"]);
-    unit.health = Some(check(&format!("cat /proc/self/cgroup > {}", groups.display())));
+    // The next check must not empty the file while the test reads it.
+    unit.health = Some(check(&format!("cat /proc/self/cgroup > {0}.new && mv {0}.new {0}", groups.display())));
     fixture.want(1, &[("web/0", &unit)]);
     let pid = fixture.healthy("web/0").await;
     let of_program = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
