@@ -11,7 +11,12 @@ use serde_json::Value;
 /// Runs a subcommand of `icefield-bench`, expects success and returns the figure.
 fn measure(arguments: &[&str]) -> Value {
     sharing::alone();
-    let output = Command::new(env!("CARGO_BIN_EXE_icefield-bench")).args(arguments).arg("--json").output().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_icefield-bench"));
+    if arguments[0] == "abuse" {
+        // Without optimisation, the freed memory that the leader's allocator keeps is as large as the growth that is allowed.
+        command.env("MIMALLOC_PURGE_DELAY", "0");
+    }
+    let output = command.args(arguments).arg("--json").output().unwrap();
     let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{error}\n{out}");
     serde_json::from_str(&out).unwrap_or_else(|reason| panic!("{reason}: {out}"))

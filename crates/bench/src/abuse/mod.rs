@@ -38,7 +38,7 @@ pub(crate) struct Abuse {
     server_errors: usize,
     /// Servers that crashed; goal 0.
     crashes: usize,
-    /// The memory of each server in MiB: after the first tenth of the requests, and after all of them.
+    /// The memory of each server in MiB: after the first requests, and after all of them.
     memory_before_mib: Vec<f64>,
     memory_after_mib: Vec<f64>,
     /// The largest allowed growth between the two.
@@ -79,13 +79,14 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
     let mut random = Random::new(seed);
     let began = Instant::now();
     let mut families: BTreeMap<&'static str, BTreeMap<String, usize>> = BTreeMap::new();
-    let first = requests / 10;
+    // The leader needs some hundred attacks until it has all its threads and heaps. Only growth after that counts.
+    let first = (requests / 10).max(requests.min(1_000) / 2);
     attack_all(&group, &mut random, first, &mut families).await?;
     let before = memory(&group).await?;
     attack_all(&group, &mut random, requests - first, &mut families).await?;
     let seconds = began.elapsed().as_secs_f64();
     let clients: BTreeMap<&'static str, RequestStats> = customers.end().await?.into_iter().collect();
-    let after = settled(&group, &before).await?;
+    let after = memory(&group).await?;
     let crashes = group.ended();
     drop(group);
     let certificates = certificates::measure(common, requests / 10, &mut random).await?;
@@ -156,20 +157,6 @@ async fn attack_all(
         *families.entry(family).or_default().entry(outcome).or_default() += 1;
     }
     Ok(())
-}
-
-/// Returns the memory of each server in MiB once it is near that of `before` again, or after half a minute.
-///
-/// The leader computes on further threads, each with a heap of its own. Their memory returns to the system only when they end,
-/// after ten idle seconds, and their number depends on how busy the machine is. Only what stays after that is growth.
-async fn settled(group: &ServerGroup, before: &[f64]) -> Result<Vec<f64>, Failure> {
-    let began = Instant::now();
-    loop {
-        let now = memory(group).await?;
-        if growth(before, &now) <= MORE_MIB / 2.0 || began.elapsed() > Duration::from_secs(30) {
-            return Ok(now);
-        }
-    }
 }
 
 /// Returns the largest growth of a server's memory, in MiB.
