@@ -9,7 +9,9 @@ mod apply;
 mod audit;
 mod base;
 mod bounded;
+mod checked_text;
 mod closure_peers;
+mod declaration;
 mod drain;
 mod driver;
 mod ended_log;
@@ -18,6 +20,7 @@ mod enrol;
 mod error;
 mod event;
 mod explain;
+mod follow;
 mod heartbeat;
 mod idempotency;
 mod job;
@@ -37,6 +40,7 @@ mod path;
 mod rebalance;
 mod registry_login;
 mod report;
+mod repository;
 mod request_kind;
 mod role;
 mod rollout;
@@ -60,7 +64,9 @@ pub use agent_url::{AgentUrl, InvalidAgentUrl};
 pub use apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
 pub use audit::{AuditBreak, AuditEntry, AuditFacts, AuditLog};
 pub use base::{BaseHistory, BaseRolloutAnswer, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState};
+pub use checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use closure_peers::{ClosurePeer, ClosurePeers};
+pub use declaration::{Declaration, Release, Releases};
 pub use drain::{Bond, DrainFate, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
 pub use driver::{Driver, InvalidDriver};
 pub use ended_log::{EndedLog, EndedLogs};
@@ -69,6 +75,7 @@ pub use enrol::{EnrolAnswer, EnrolRequest, RenewAnswer, RenewRequest};
 pub use error::{ErrorBody, ErrorCode};
 pub use event::{Event, EventKind, Events, NoteAnswer, NoteRequest};
 pub use explain::{ExplainedReplica, ServiceExplanation};
+pub use follow::{Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundAnswer, RoundStep};
 pub use heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use idempotency::IdempotencyKey;
 pub use job::{
@@ -92,6 +99,9 @@ pub use rebalance::{
 };
 pub use registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
+pub use repository::{
+    GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn,
+};
 pub use request_kind::{BodySize, RequestKind};
 pub use role::Role;
 pub use rollout::{RolloutAction, RolloutAnswer, RolloutEntry, RolloutHistory, RolloutPhase};
@@ -111,7 +121,9 @@ pub use status::{
 pub use trouble::{FullDisk, Trouble, TroubleKind};
 pub use trust::{AuthorityStatus, CaStatus, RotateRequest, RotationPhase, TrustAnswer, TrustRevisions};
 pub use usage::{NodeUsage, ReplicaUsage, Usage};
-pub use user_token::{AdminTokenRequest, TokenProof, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens};
+pub use user_token::{
+    AdminTokenRequest, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens,
+};
 pub use validity::Validity;
 pub use volume::{
     LeftReason, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeMoving, VolumeOwner, VolumeRelease,

@@ -18,13 +18,14 @@ use crate::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
     BaseRolloutAnswer, CaStatus, ClosurePeers, Done, DrainReport, EndedLogs, EndpointChanges, EnrolAnswer,
-    EnrolRequest, Events, FilePart, Heartbeat, HeartbeatReply, History, JobHistory, JobRunAnswer, JobRunRequest, Jobs,
-    JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, NodeAction, NodeHistory, NodeSecrets, NodeStatus,
-    NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer,
-    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest,
-    RenewAnswer, RenewRequest, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, ScaleAnswer, ScaleRequest,
-    SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceEndpoints,
-    ServiceExplanation, SessionRequest, Status, Text, TrustAnswer, TypedOperation, Usage, UserTokenRequest,
+    EnrolRequest, Events, FilePart, FollowRequest, Follows, GitCredential, GitUser, Heartbeat, HeartbeatReply, History,
+    HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens,
+    NodeAction, NodeHistory, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress,
+    PastGeneration, PlanReport, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop,
+    RegistryLogin, RegistryLoginRequest, Releases, RenewAnswer, RenewRequest, Repositories, Repository,
+    RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep, ScaleAnswer,
+    ScaleRequest, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceEndpoints,
+    ServiceExplanation, SessionRequest, SshKeys, Status, Text, TrustAnswer, TypedOperation, Usage, UserTokenRequest,
     UserTokenRotation, UserTokens, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
@@ -100,6 +101,8 @@ operations! {
     GetHistory() -> History = get("history", "/v1/history", Viewer, Read).query(READ);
     /// Returns a past spec, if it is still stored.
     GetPastSpec() -> Spec = get("past-spec", "/v1/history/{version}", Viewer, Read).query(READ);
+    /// Lists the releases of a declaration, with their specs.
+    GetReleases() -> Releases = get("releases", "/v1/declarations/{declaration}", Viewer, Read).query(READ);
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
         ("after", "Only events with a greater number; waits for one as long as `wait` allows."),
@@ -233,6 +236,8 @@ operations! {
     CreateToken(UserTokenRequest) -> UserTokens = post("token-create", "/v1/tokens", Admin, Write);
     /// Replaces a user's token.
     RotateToken(UserTokenRotation) -> UserTokens = post("token-rotate", "/v1/tokens/{name}", Admin, Write);
+    /// Replaces a user's SSH keys.
+    SetSshKeys(SshKeys) -> UserTokens = post("token-keys", "/v1/tokens/{name}/ssh-keys", Admin, Write);
     /// Revokes all tokens of a user.
     RevokeTokens() -> UserTokens = delete("token-revoke", "/v1/tokens/{name}", Admin, Write);
     /// Gives an admin a new token, for when no admin has a valid one.
@@ -280,4 +285,22 @@ operations! {
     /// Confirms an agent's last report.
     ConfirmHeartbeat(Alive) -> HeartbeatReply =
         post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing();
+
+    /// Lists the repositories of the user's namespaces.
+    ListRepositories() -> Repositories = get("repositories", "/v1/repositories", Deployer, Read);
+    /// Returns a repository of the user's namespaces; an empty one if it does not exist.
+    GetRepository() -> Repository = get("repository", "/v1/repositories/{repository}", Deployer, Read);
+    /// Takes a step of a push. Only a server's git endpoint may, for a user.
+    ChangeRepository(RepositoryChange) -> Repository =
+        post("push", "/v1/repositories/{repository}", Deployer, Write).works_for(10);
+    /// Returns the user that a key or a token belongs to.
+    IdentifyGitUser(GitCredential) -> GitUser = post("git-user", "/v1/git/user", Server, Read).changes_nothing();
+    /// Returns the secret of the git endpoints' host key, and creates it if there is none.
+    GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).changes_nothing();
+    /// Lists the branches that the cluster follows.
+    ListFollows() -> Follows = get("follows", "/v1/follows", Known, Read);
+    /// Begins, changes or ends the following of a branch.
+    SetFollow(FollowRequest) -> Follows = post("follow", "/v1/follows", Deployer, Write);
+    /// Begins or ends a round of a followed branch, or makes one due.
+    StepRound(RoundStep) -> RoundAnswer = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
 }

@@ -5,7 +5,7 @@ use icefield_spec::{Millis, Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Role, Validity};
+use crate::{Role, SshKey, Validity};
 
 /// The data that the cluster needs to verify a token. The token's secret stays where it was generated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,6 +35,17 @@ pub struct UserTokenRequest {
     /// The time for which the token is valid; 90 days if absent.
     #[serde(default)]
     pub valid: Option<Validity>,
+    /// The keys with which the user may push by SSH, as long as the user has a valid token.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ssh_keys: BTreeSet<SshKey>,
+}
+
+/// Replaces the SSH keys of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SshKeys {
+    /// The keys.
+    pub keys: BTreeSet<SshKey>,
 }
 
 /// Gives a user a token with another secret.
@@ -77,6 +88,9 @@ pub struct UserTokenStatus {
     /// The ids of the valid secrets, each with the time when it expires, in milliseconds since 1970, if it does. There
     /// are two while one replaces the other.
     pub secrets: Vec<(TokenId, Option<Timestamp>)>,
+    /// The user's SSH keys.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ssh_keys: BTreeSet<SshKey>,
 }
 
 impl UserTokenStatus {

@@ -1,6 +1,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use icefield_spec::DeclarationName;
 
 /// The option that names the cluster to talk to.
 #[derive(Debug, Clone, Args)]
@@ -20,6 +21,15 @@ pub(crate) struct SourceArgs {
     /// Set the value that var("NAME") has in the file; may be given several times.
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE")]
     pub(crate) define: Vec<String>,
+}
+
+/// The option that names one of a cluster's declarations.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DeclarationArgs {
+    /// A team's declaration instead of the fleet's: `shop` or `shop/blog` in the namespace shop, `shop@staging` in its
+    /// environment shop-staging
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) declaration: Option<DeclarationName>,
 }
 
 /// The option for JSON output of commands that only read.

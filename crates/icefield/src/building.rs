@@ -1,18 +1,16 @@
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
 
 use clap::Args;
-use console::Term;
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_nix::{
     Build, BuildCache, Builder, Built, Event, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed, targets,
 };
 use icefield_spec::{Millis, Spec};
 
 use crate::args::ClusterArgs;
+use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
 use crate::command_error::CommandError;
 use crate::environment::variable;
@@ -20,8 +18,6 @@ use crate::home::home;
 use crate::images::{self, ImageSources};
 use crate::login_file::LoginFile;
 use crate::packages;
-use crate::paint::style;
-use crate::render::LiveText;
 
 /// The options for building programs and getting images.
 #[derive(Debug, Clone, Args)]
@@ -63,6 +59,12 @@ pub(crate) struct BuildArguments {
     /// The cluster that has the logins for registries.
     #[arg(skip)]
     cluster: Option<ClusterArgs>,
+    /// The logins for registries, if there is no way to ask the cluster.
+    #[arg(skip)]
+    pub(crate) logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
+    /// The NixOS options that a flake's virtual machine may not set.
+    #[arg(skip)]
+    pub(crate) reserved: Vec<String>,
 }
 
 /// The options for the Nix program and its store.
@@ -183,6 +185,26 @@ impl BuildArguments {
         all
     }
 
+    /// Returns the options for a sandbox, which has a store of its own and neither builders nor keys, and the files of this
+    /// machine that they name.
+    pub(crate) fn in_sandbox(&self) -> (Self, Vec<PathBuf>) {
+        let store = format!(
+            "local?store={}&real=/work/nix/store&state=/work/nix/state&log=/tmp/nix",
+            self.nix.config().store_folder()
+        );
+        let mut readable = Vec::new();
+        let mut local = |text: &Path| match std::fs::canonicalize(text)
+            .ok()
+            .filter(|_| text.is_absolute() || text.starts_with("."))
+        {
+            Some(path) => readable.push_mut(path).clone(),
+            None => text.to_owned(),
+        };
+        let nix = NixArguments { nix: local(self.nix.nix.as_ref()).into(), nix_store: Some(store) };
+        let nixpkgs = local(self.nixpkgs.as_ref()).display().to_string();
+        (Self { nix, nixpkgs, builder: Vec::new(), cache: None, key: None, impure: false, ..self.clone() }, readable)
+    }
+
     /// Packs the files and builds the programs that `spec` needs, and writes their store paths into it. If there is nothing to build, Nix need not be installed.
     pub(crate) fn build(
         &self,
@@ -195,6 +217,7 @@ impl BuildArguments {
             folder: scope.folder,
             mirror: self.registry_mirror.as_deref(),
             cluster: self.cluster.as_ref(),
+            logins: &self.logins,
             timeout: self.build_timeout.duration(),
             listener,
         };
@@ -228,6 +251,7 @@ impl BuildArguments {
             search_path: std::env::var("NIX_PATH").ok(),
             bases: scope.bases,
             impure: self.impure,
+            reserved: self.reserved.clone(),
         };
         if !self.impure {
             refuse_private_folder(scope.folder)?;
@@ -285,87 +309,6 @@ fn refuse_private_folder(folder: &Path) -> Result<(), CommandError> {
             own.display()
         ))
         .hint("move the file into a folder of its own; or trust it: --impure")),
-    }
-}
-
-/// A listener that shows the progress of builds on standard error.
-pub(crate) struct BuildView {
-    live: Mutex<LiveProgress>,
-    logs: bool,
-    stop: AtomicBool,
-}
-
-struct LiveProgress {
-    text: LiveText,
-    /// The running builds by title, with their start times and their last lines of output.
-    now: BTreeMap<String, (Instant, String)>,
-}
-
-impl BuildView {
-    /// Creates a view. With `logs`, it shows the full output of the builds.
-    pub(crate) fn new(logs: bool) -> Self {
-        let live = LiveProgress { text: LiveText::new(Term::stderr()), now: BTreeMap::new() };
-        Self { live: Mutex::new(live), logs, stop: AtomicBool::new(false) }
-    }
-}
-
-impl BuildListener for BuildView {
-    fn on_event(&self, target: &Target, event: Event<'_>) {
-        let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
-        let title = target.title();
-        let note = match event {
-            Event::Output(line) if self.logs => Some(format!("{title}> {line}")),
-            Event::Output(line) => {
-                if let Some((_, last)) = live.now.get_mut(&title) {
-                    line.clone_into(last);
-                }
-                None
-            }
-            Event::Started => {
-                live.now.insert(title.clone(), (Instant::now(), String::new()));
-                (!live.text.is_live()).then(|| format!("building {title} …"))
-            }
-            ended => {
-                live.now.remove(&title);
-                end_line(target, &ended)
-            }
-        };
-        // A closed stderr must not stop the build.
-        if let Some(note) = note {
-            let _ = live.text.note(&note);
-        }
-        if live.text.is_live() {
-            let lines = live.now.iter().map(|(title, (since, last))| {
-                format!("{} {title} {:.0} s  {last}\n", style("…").yellow(), since.elapsed().as_secs_f64())
-            });
-            let text: String = lines.collect();
-            let _ = live.text.show(&text);
-        }
-    }
-
-    fn note(&self, line: &str) {
-        // A closed stderr must not stop the build.
-        let _ = self.live.lock().unwrap_or_else(PoisonError::into_inner).text.note(line);
-    }
-
-    fn on_output(&self, line: &str) {
-        if self.logs {
-            self.note(&format!("image> {line}"));
-        }
-    }
-
-    fn stop(&self) -> &AtomicBool {
-        &self.stop
-    }
-}
-
-/// Returns a line about the end of the build of `target`; `None` for events that are not worth a line.
-pub(crate) fn end_line(target: &Target, event: &Event<'_>) -> Option<String> {
-    let title = target.title();
-    match event {
-        Event::Built(took) => Some(format!("{} built {title} in {:.1} s", style("✓").green(), took.as_secs_f64())),
-        Event::Failed(_) => Some(format!("{} {title} could not be built", style("✗").red())),
-        Event::Cached | Event::Started | Event::Output(_) => None,
     }
 }
 

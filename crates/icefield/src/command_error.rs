@@ -3,6 +3,7 @@ use std::fmt::Write as _;
 
 use icefield_api::ErrorCode;
 use icefield_client::ClientError;
+use icefield_push::PushError;
 
 use crate::paint::style;
 
@@ -63,6 +64,11 @@ impl CommandError {
         self
     }
 
+    /// Returns the lines of the message and of its causes.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.message).chain(&self.causes).flat_map(|text| text.lines())
+    }
+
     /// Returns the exit code.
     pub(crate) const fn exit_code(&self) -> u8 {
         self.code
@@ -116,6 +122,19 @@ impl From<ClientError> for CommandError {
             ClientError::Unwritable(_) => Self::new(error.to_string()),
             ClientError::Foreign { .. } => {
                 Self::new(error.to_string()).hint("is that the address of an Icefield server?")
+            }
+        }
+    }
+}
+
+impl From<PushError> for CommandError {
+    fn from(error: PushError) -> Self {
+        match error {
+            PushError::Cluster(error) => error.into(),
+            other => {
+                let text = other.to_string();
+                let (message, causes) = text.split_once('\n').unwrap_or((&text, ""));
+                causes.lines().fold(Self::new(message), Self::cause)
             }
         }
     }

@@ -3,7 +3,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The groups of commands, and the commands in each, in the order in which people need them.
-pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
     ("Start here", &["dev", "check", "docs", "login", "import", "completions"]),
     ("Look at a cluster", &["status", "watch", "logs", "explain", "events", "history", "show", "diff"]),
     ("Reach into running replicas", &["exec", "cp", "port-forward", "top"]),
@@ -11,6 +11,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
         "Change a cluster",
         &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build"],
     ),
+    ("Deploy from git, team by team", &["git", "follow", "declaration"]),
     (
         "Set up machines",
         &[

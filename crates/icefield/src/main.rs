@@ -5,6 +5,7 @@
 
 mod args;
 mod artefacts;
+mod build_view;
 mod builders;
 mod building;
 mod cli;
@@ -16,6 +17,7 @@ mod daemon;
 mod dev;
 mod environment;
 mod event_filter;
+mod followed;
 mod guest_arguments;
 mod hardening;
 mod home;
@@ -31,14 +33,17 @@ mod packages;
 mod paint;
 mod pool_image;
 mod progress;
+mod push;
 mod render;
 mod saved_plan;
 mod selection;
 mod source;
+mod ssh_keys;
 mod startup_code;
 mod status_follower;
 mod time_argument;
 mod token_argument;
+mod wanted;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -63,6 +68,9 @@ fn main() -> ExitCode {
         Some(first) if first == *"shim" => return exit_code(icefield_agent::shim_main(arguments)),
         Some(first) if first == *TEMPLATE_WORKER => {
             return exit_code(template_worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock()));
+        }
+        Some(first) if first == *icefield_push::Sandbox::ENTRY => {
+            return finish(Err(icefield_push::enter_sandbox(arguments).into()));
         }
         Some(first) if first == *"agent" => {
             if let Some(arguments) = AgentArgs::parse_alone(arguments) {

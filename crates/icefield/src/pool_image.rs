@@ -12,7 +12,8 @@ use icefield_nix::{ImageOrder, image_target};
 use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
 
-use crate::building::{BuildArguments, BuildListener as _, BuildView, Scope};
+use crate::build_view::BuildView;
+use crate::building::{BuildArguments, BuildListener as _, Scope};
 use crate::command_error::CommandError;
 use crate::commands::cache::source::{http, open, public_key, secret_key};
 use crate::connect;

@@ -245,6 +245,7 @@ pub(crate) mod tests {
             rebalance: None,
             hold: None,
             stale: None,
+            declared_by: Default::default(),
             services: vec![service],
             jobs: Vec::new(),
             bases: Vec::new(),

@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use icefield_api::PlanReport;
+use icefield_api::{ApplyRequest, Declaration, PlanReport};
 use icefield_spec::Spec;
 use serde::{Deserialize, Serialize};
 
@@ -14,17 +14,30 @@ pub(crate) struct SavedPlan {
     /// The version of the file format. Other files have no field of this name.
     icefield_plan: u32,
     /// The spec that was planned.
-    pub(crate) spec: Spec,
+    spec: Spec,
+    /// The declaration, if it is not the fleet's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    declaration: Option<Declaration>,
+    /// True if it takes over what other declarations have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    take_over: bool,
     /// The changes that the spec would make, and the state of the cluster that they were computed from.
-    pub(crate) report: PlanReport,
+    report: PlanReport,
 }
 
 /// The version of the file format that this program writes and reads.
 const FORMAT_VERSION: u32 = 1;
 
 impl SavedPlan {
-    pub(crate) fn new(spec: Spec, report: PlanReport) -> Self {
-        Self { icefield_plan: FORMAT_VERSION, spec, report }
+    pub(crate) fn new(request: ApplyRequest, report: PlanReport) -> Self {
+        let ApplyRequest { spec, declaration, take_over, .. } = request;
+        Self { icefield_plan: FORMAT_VERSION, spec, declaration, take_over, report }
+    }
+
+    /// Returns the request that was planned, and its changes.
+    pub(crate) fn into_request(self) -> (ApplyRequest, PlanReport) {
+        let Self { spec, declaration, take_over, report, .. } = self;
+        (ApplyRequest { declaration, take_over, ..ApplyRequest::whatever_is_there(spec) }, report)
     }
 
     /// Writes the plan to a file.
@@ -81,7 +94,7 @@ mod tests {
             scaled: vec![],
             basis: None,
         };
-        SavedPlan::new(spec, report)
+        SavedPlan::new(ApplyRequest::whatever_is_there(spec), report)
     }
 
     #[test]

@@ -42,8 +42,13 @@ impl Selection {
         for name in names {
             check_known(name, &in_force, &file)?;
         }
-        let left_alone = left_alone(&in_force, &file, names);
+        if let Some((name, owner)) = names.iter().find_map(|name| in_force.declared_by.get_key_value(name)) {
+            return Err(CommandError::new(format!("{name} is in the declaration {owner}, and not in the fleet's"))
+                .hint(format!("`icefield apply -d {owner} FILE` changes that one")));
+        }
         let base = in_force.revision();
+        let in_force = in_force.into_part(None);
+        let left_alone = left_alone(&in_force, &file, names);
         let mut spec = merged(in_force, file, names);
         // What is in force has been built already.
         build_services(&mut spec, source.folder(), &build.on(builders, cluster)?)?;

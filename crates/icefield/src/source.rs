@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
+use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
 use icefield_spec::{Problem, Spec};
 
 use crate::args::SourceArgs;
@@ -14,7 +14,7 @@ use crate::output;
 use crate::paint::{mark_colours, style};
 
 /// The file that is read if a folder is named.
-const ROOT_FILE: &str = "icefield.star";
+pub(crate) const ROOT_FILE: &str = "icefield.star";
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;
 
@@ -23,6 +23,10 @@ const MAX_JSON: u64 = 256 << 20;
 pub(crate) struct Source {
     path: PathBuf,
     variables: BTreeMap<String, String>,
+    /// The surroundings of the file, if it is a team's.
+    team: Option<TeamContext>,
+    /// The text of a file that is only proposed.
+    text: Option<String>,
 }
 
 /// A source that was evaluated without mistakes.
@@ -67,8 +71,17 @@ impl Source {
                 .hint("name a file, or a folder that has one"));
         }
         let path = fs::canonicalize(&path).map_err(|error| missing(&path, &error))?;
-        let variables = arguments.define.iter().map(|text| define(text)).collect::<Result<_, _>>()?;
-        Ok(Self { path, variables })
+        Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None })
+    }
+
+    /// Creates the source of a commit's folder. With `text`, that stands for its file.
+    pub(crate) fn of_commit(folder: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
+        Self { path: folder.join(ROOT_FILE), variables, team: None, text }
+    }
+
+    /// Makes it the file of a team, if there is one.
+    pub(crate) fn of_team(self, team: Option<TeamContext>) -> Self {
+        Self { team, ..self }
     }
 
     /// Returns the file's path.
@@ -83,7 +96,7 @@ impl Source {
 
     /// Evaluates the file: JSON in this process, Starlark in a process of its own.
     pub(crate) fn evaluate(&self) -> Result<Result<Evaluated, Mistakes>, CommandError> {
-        if self.is_json()? {
+        if self.text.is_none() && self.is_json()? {
             return self.read_json();
         }
         let file_name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -92,6 +105,8 @@ impl Source {
             root: file_name,
             vars: self.variables.clone(),
             limits: Limits::default(),
+            team: self.team.clone(),
+            text: self.text.clone(),
         };
         let mut worker = Command::new(crate::own_binary());
         worker.arg("eval-worker");
@@ -157,6 +172,8 @@ impl Source {
             .map_err(|_| CommandError::new(format!("{} is not text (UTF-8)", self.path.display())))?;
         let problems = match serde_json::from_str::<Spec>(&text) {
             Err(error) => Problem::new("", error.to_string()).into(),
+            // The servers check it together with the other declarations.
+            Ok(spec) if self.team.is_some() => return Ok(Ok(Evaluated { spec, files })),
             Ok(spec) => match crate::template_worker().check(&spec) {
                 problems if problems.is_empty() => return Ok(Ok(Evaluated { spec, files })),
                 problems => problems,
@@ -167,6 +184,11 @@ impl Source {
             problems.lines().iter().map(|problem| format!("{head} {}: {problem}", self.path.display())).collect();
         Ok(Err(Mistakes { text: lines.join("\n"), count: problems.count(), files }))
     }
+}
+
+/// Parses the values of `-D`.
+pub(crate) fn variables(texts: &[String]) -> Result<BTreeMap<String, String>, CommandError> {
+    texts.iter().map(|text| define(text)).collect()
 }
 
 fn define(text: &str) -> Result<(String, String), CommandError> {

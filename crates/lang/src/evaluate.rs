@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::blame::blame;
 use crate::module::Modules;
 use crate::session::Session;
+use crate::team::left_out;
 use crate::watch::busy_place;
-use crate::{Diagnostic, Level, Limits, Loader};
+use crate::{Diagnostic, Level, Limits, Loader, TeamContext};
 
 /// The result of an evaluation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -34,7 +35,20 @@ impl Evaluation {
 /// The result depends only on the files' texts, `vars` and `limits`. A malicious file can exceed `limits` for a moment,
 /// or overflow the stack. Use [`crate::evaluate_isolated`] for untrusted files.
 pub fn evaluate(root: &str, loader: &dyn Loader, vars: &BTreeMap<String, String>, limits: &Limits) -> Evaluation {
-    let session = Session::new(loader, vars, limits);
+    evaluate_for(None, root, loader, vars, limits)
+}
+
+/// Does the same for the file of a team, if there is one. The spec then has the file's services, jobs and log sinks, all in
+/// the team's namespace, and the fleet's machines.
+pub(crate) fn evaluate_for(
+    team: Option<&TeamContext>,
+    root: &str,
+    loader: &dyn Loader,
+    vars: &BTreeMap<String, String>,
+    limits: &Limits,
+) -> Evaluation {
+    let mut session = Session::new(loader, vars, limits);
+    session.team = team;
     let ran = Modules::new(&session).module(root, None).is_some();
     // After an early stop, declarations are missing from the spec, so validating it would report false mistakes.
     let whole = ran && !session.exhausted.get();
@@ -62,7 +76,11 @@ pub fn evaluate(root: &str, loader: &dyn Loader, vars: &BTreeMap<String, String>
     if dropped > 0 {
         diagnostics.push(Diagnostic::error(format!("and {dropped} more errors")));
     }
-    let spec = session.declarations.take().spec;
+    let mut spec = session.declarations.take().spec;
+    if let Some(team) = team {
+        session.notes.borrow_mut().extend(left_out(&spec));
+        spec = team.own(spec);
+    }
     let good = whole && !diagnostics.iter().any(Diagnostic::is_error);
     Evaluation { spec: good.then_some(spec), diagnostics, notes: session.notes.take(), files }
 }
@@ -71,11 +89,14 @@ pub fn evaluate(root: &str, loader: &dyn Loader, vars: &BTreeMap<String, String>
 fn validate(session: &Session<'_>, root: &str) {
     session.declarations.borrow_mut().incomplete = !session.diagnostics.borrow().is_empty();
     let declarations = session.declarations.borrow();
-    if declarations.cluster.is_none() && !declarations.incomplete {
+    if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
         let message = format!("{root} does not name the cluster");
         session.diagnose(Diagnostic::error(message).with_help("start the file with a line like: cluster(\"shop\")"));
     }
-    let problems = declarations.spec.validate();
+    let problems = match session.team {
+        Some(team) => team.whole(&declarations.spec).validate(),
+        None => declarations.spec.validate(),
+    };
     for problem in problems.iter() {
         match blame(&declarations, problem) {
             Some(Ok(report)) => session.report(report),

@@ -17,6 +17,7 @@ mod package;
 mod placement;
 mod port;
 mod process;
+mod push;
 mod resource;
 mod restart;
 mod rule;
@@ -121,6 +122,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &log_sink::OTLP,
     &log_sink::SYSLOG,
     &namespace::NAMESPACE,
+    &push::PUSH,
     &placement::PLACEMENT,
     &placement::BALANCE,
     &base::BASE,

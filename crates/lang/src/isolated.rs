@@ -8,20 +8,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::out_of_memory;
 use crate::worker::STACK;
-use crate::{Diagnostic, Evaluation, Limits};
+use crate::{Diagnostic, Evaluation, Limits, TeamContext};
 
 /// A worker's input: the file to evaluate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
     /// The folder that files are read from. The worker reads no files outside of it.
     pub folder: PathBuf,
     /// The path of the root file, relative to `folder`.
     pub root: String,
+    /// The text of the root file, if that does not exist in `folder`.
+    pub text: Option<String>,
     /// The values for `var()`.
     pub vars: BTreeMap<String, String>,
     /// The limits of the evaluation.
     pub limits: Limits,
+    /// The surroundings of the file, if it is a team's.
+    pub team: Option<TeamContext>,
 }
 
 /// The largest answer of a worker, in bytes.

@@ -10,13 +10,15 @@ use crate::declarations::Declarations;
 use crate::report::{Report, Reports};
 use crate::source::Source;
 use crate::watch::Watch;
-use crate::{Diagnostic, Limits, Loader};
+use crate::{Diagnostic, Limits, Loader, TeamContext};
 
 /// The inputs of an evaluation, and everything it collects over all its files.
 pub(crate) struct Session<'a> {
     pub(crate) loader: &'a dyn Loader,
     pub(crate) vars: &'a BTreeMap<String, String>,
     pub(crate) limits: &'a Limits,
+    /// The surroundings of a team's file; `None` for the file of a whole cluster.
+    pub(crate) team: Option<&'a TeamContext>,
     pub(crate) sources: RefCell<BTreeMap<String, Rc<Source>>>,
     /// Every file that was requested, readable or not, in order.
     pub(crate) files: RefCell<Vec<String>>,
@@ -44,6 +46,7 @@ impl<'a> Session<'a> {
             loader,
             vars,
             limits,
+            team: None,
             sources: RefCell::default(),
             files: RefCell::default(),
             reports: RefCell::default(),

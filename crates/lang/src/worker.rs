@@ -1,8 +1,9 @@
 use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::evaluate::evaluate_for;
 use crate::failure::out_of_memory;
-use crate::{Diagnostic, Evaluation, FolderLoader, Request, evaluate};
+use crate::{Diagnostic, Evaluation, FolderLoader, LoadError, Loader, Request};
 
 /// The stack size of the evaluation, in bytes. It is enough for any nesting that people write, and unused pages cost nothing.
 pub(crate) const STACK: usize = 256 << 20;
@@ -24,12 +25,30 @@ pub fn worker_main(input: &mut dyn Read, output: &mut dyn Write) -> i32 {
     }
 }
 
+/// The files of a request.
+struct RequestLoader<'a> {
+    request: &'a Request,
+    folder: FolderLoader,
+}
+
+impl Loader for RequestLoader<'_> {
+    fn read(&self, path: &str) -> Result<String, LoadError> {
+        match &self.request.text {
+            Some(text) if path == self.request.root => Ok(text.clone()),
+            _ => self.folder.read(path),
+        }
+    }
+}
+
 fn on_big_stack(request: Request) -> Evaluation {
     let root = request.root.clone();
     let memory = request.limits.memory;
     let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
-        let loader = FolderLoader::new(&request.folder, request.limits.source);
-        catch_unwind(AssertUnwindSafe(|| evaluate(&request.root, &loader, &request.vars, &request.limits)))
+        let loader =
+            RequestLoader { request: &request, folder: FolderLoader::new(&request.folder, request.limits.source) };
+        catch_unwind(AssertUnwindSafe(|| {
+            evaluate_for(request.team.as_ref(), &request.root, &loader, &request.vars, &request.limits)
+        }))
     });
     let panic = match thread.map(std::thread::JoinHandle::join) {
         Ok(Ok(Ok(evaluation))) => return evaluation,

@@ -65,7 +65,14 @@ fn worker() -> Command {
 }
 
 fn request(folder: &Path, limits: Limits) -> Request {
-    Request { folder: folder.to_owned(), root: "icefield.star".into(), vars: BTreeMap::new(), limits }
+    Request {
+        folder: folder.to_owned(),
+        root: "icefield.star".into(),
+        vars: BTreeMap::new(),
+        limits,
+        team: None,
+        text: None,
+    }
 }
 
 fn in_folder(folder: &Path) -> Evaluation {

@@ -90,10 +90,24 @@ impl Writer<'_> {
     pub(crate) fn guest(&mut self, what: &str, system: &str, machine: &Microvm) -> Result<Files, NixError> {
         let mut files = Files::from([("guest.nix".to_owned(), include_str!("guest.nix").to_owned())]);
         let mut out = head(what, system);
+        let eval_config = match machine.configuration() {
+            None => self.eval_config(machine.nixpkgs.as_deref())?,
+            Some((flake, configuration)) => {
+                let flake = self.flake(what, flake)?;
+                let reserved =
+                    self.scope.reserved.iter().map(|option| names(what, option)).collect::<Result<Vec<_>, _>>()?;
+                format!(
+                    "icefield.extending {{ what = {}; flake = {}; configuration = {}; reserved = [ {} ]; }}",
+                    nix_string(what),
+                    self.outputs(&flake),
+                    nix_string(configuration),
+                    reserved.join(" "),
+                )
+            }
+        };
         let _ = write!(
             out,
-            "icefield.guest {{\n  evalConfig = {};\n  modules = [ (import ./guest.nix {{ hasStoreDisk = {}; }})",
-            self.eval_config(machine.nixpkgs.as_deref())?,
+            "icefield.guest {{\n  evalConfig = {eval_config};\n  modules = [ (import ./guest.nix {{ hasStoreDisk = {}; }})",
             machine.vm.vmm == Vmm::Firecracker,
         );
         for (at, module) in machine.modules.iter().enumerate() {

@@ -147,6 +147,35 @@ in
   guest =
     { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.icefieldGuest;
 
+  # A function like eval-config.nix that adds modules to a configuration of a flake, unless that sets a reserved option.
+  extending =
+    {
+      what,
+      flake,
+      configuration,
+      reserved,
+    }:
+    { modules, ... }:
+    let
+      found = pick "the flake" [ "nixosConfigurations" configuration ] flake;
+      # NixOS gives most options a value in its own modules.
+      nixos = toString found._module.specialArgs.modulesPath;
+      isOwn = definition: builtins.substring 0 (builtins.stringLength nixos) (toString definition.file) != nixos;
+      set =
+        path: option:
+        if !isAttrs option then
+          [ ]
+        else if option._type or "" == "option" then
+          if builtins.any isOwn option.definitionsWithLocations then [ (concatStringsSep "." path) ] else [ ]
+        else
+          builtins.concatMap (name: set (path ++ [ name ]) option.${name}) (attrNames option);
+      refused = builtins.concatMap (path: set path (at found.options path)) reserved;
+    in
+    if refused == [ ] then
+      found.extendModules { inherit modules; }
+    else
+      throw "${what} sets ${concatStringsSep ", " refused}, which only the operator of the cluster may set";
+
   # A configuration of a flake, with modules added to it.
   extended =
     {

@@ -16,6 +16,7 @@ mod error;
 mod evaluation;
 mod expression;
 mod fetchers;
+mod handover;
 mod inputs;
 mod nix;
 mod reference;

@@ -15,6 +15,8 @@ pub struct Scope {
     pub bases: bool,
     /// True if expressions may read the environment and everything that the user may read. This is only for trusted expressions.
     pub impure: bool,
+    /// The NixOS options that a flake's configuration may not set if it runs as a virtual machine.
+    pub reserved: Vec<String>,
 }
 
 impl Scope {

@@ -244,7 +244,8 @@ impl Collector<'_, '_> {
                     self.writer.program(name.name(), &what, system, nix, &command)?
                 }
                 Run::Microvm(machine) => {
-                    self.nixpkgs(machine.nixpkgs.as_deref(), &mut inputs);
+                    let source = machine.configuration().map(|(flake, _)| flake).or(machine.nixpkgs.as_deref());
+                    self.nixpkgs(source, &mut inputs);
                     for module in &machine.modules {
                         self.text(&what, &module.text, &mut inputs)?;
                     }

@@ -205,6 +205,7 @@ impl Server {
             secret_reads: Default::default(),
             request_clock: Default::default(),
             search_lock,
+            apply_turn: Default::default(),
             status_turn: Default::default(),
             look_turn: Default::default(),
             lineups: Default::default(),

@@ -47,13 +47,18 @@ pub struct Base {
     pub reboot: bool,
 }
 
+/// Splits `FLAKE#NAME` into the flake and the name of one of its NixOS configurations.
+pub(crate) fn configuration(reference: &str) -> Option<(&str, &str)> {
+    let (flake, name) = reference.split_once('#')?;
+    let name = name.strip_prefix("nixosConfigurations.").unwrap_or(name);
+    let unquoted = name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name);
+    Some((if flake.is_empty() { "." } else { flake }, unquoted))
+}
+
 impl Base {
     /// Returns the flake to start from and the name of the configuration in it, which may contain dots.
     pub fn configuration(&self) -> Option<(&str, &str)> {
-        let (flake, name) = self.flake.as_deref()?.split_once('#')?;
-        let name = name.strip_prefix("nixosConfigurations.").unwrap_or(name);
-        let unquoted = name.strip_prefix('"').and_then(|name| name.strip_suffix('"')).unwrap_or(name);
-        Some((if flake.is_empty() { "." } else { flake }, unquoted))
+        self.flake.as_deref().and_then(configuration)
     }
 
     /// Returns the declared update strategy. By default one node is updated first, then the others one at a time, and

@@ -12,7 +12,8 @@ pub struct Microvm {
     /// The NixOS modules of the guest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub modules: Vec<NixModule>,
-    /// The nixpkgs to use instead of the one that `icefield build` uses by default: a path or a flake reference.
+    /// The nixpkgs to use instead of the one that `icefield build` uses by default: a path or a flake reference. With
+    /// `#NAME`, the modules are added to that NixOS configuration of the flake.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nixpkgs: Option<String>,
     /// The store paths that `icefield build` fills in for the modules.
@@ -44,6 +45,11 @@ pub struct Microvm {
 impl Microvm {
     /// The text that a guest writes to its console when it is ready, unless it declares another one.
     pub const READY: &str = "icefield: ready";
+
+    /// Returns the flake and the name of its NixOS configuration, if the guest is one.
+    pub fn configuration(&self) -> Option<(&str, &str)> {
+        self.nixpkgs.as_deref().and_then(crate::base::configuration)
+    }
 }
 
 /// The settings of a virtual machine. Its memory is that of the unit.

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Bytes, Cpu};
+use crate::{Amount, Bytes, Cpu, Name};
 
 /// The limits of a namespace. Amounts are totals over all placed replicas of its services and jobs. An absent amount
 /// means no limit.
@@ -26,6 +26,10 @@ pub struct Quota {
     /// it, including those of other namespaces.
     #[serde(skip_serializing_if = "is_zero")]
     pub max_priority: i32,
+    /// The team whose declarations have brought the namespace into being, if the fleet does not declare it. Its replicas count
+    /// towards the limits of that team's namespace. The cluster fills this in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
 }
 
 fn is_zero(value: &i32) -> bool {

@@ -3,7 +3,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Base, FleetNode, Job, LogSink, Machine, Millis, Name, Node, Policy, Pool, Quota, Service, ServiceName};
+use crate::{
+    Base, DeclarationName, FleetNode, Job, LogSink, Machine, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
+    Service, ServiceName,
+};
 
 /// The version of the spec's format that this code reads and writes.
 pub const SCHEMA_VERSION: u32 = 1;
@@ -43,6 +46,12 @@ pub struct Spec {
     /// Log sinks by name, which begins with their namespace if they have one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub log_sinks: BTreeMap<ServiceName, LogSink>,
+    /// The rules for pushes, if they are not the default ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub push: Option<Box<PushPolicy>>,
+    /// The declaration of each service, job and log sink that is not the fleet's. The cluster fills this in.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub declared_by: BTreeMap<ServiceName, DeclarationName>,
 }
 
 impl Spec {
@@ -71,7 +80,14 @@ impl Spec {
             services: BTreeMap::new(),
             jobs: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
+            push: None,
+            declared_by: BTreeMap::new(),
         }
+    }
+
+    /// Returns the rules for pushes.
+    pub fn push_policy(&self) -> PushPolicy {
+        self.push.as_deref().cloned().unwrap_or_default()
     }
 
     /// Iterates over every node of the fleet: first the nodes declared by name, in order, then each pool's nodes by number.

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use icefield_api::Role;
+use icefield_api::{GitUser, Role};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, UserToken};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,16 @@ impl Caller {
                      another key than the machine's; join again with a new token, or retire it (SIGINT stops an agent and its \
                      replicas)",
                 ),
-                Identity::Server(name) => Self::Server(name.clone()),
+                // A server has the authority's key, so acting for a user gives it no power that it lacks.
+                Identity::Server(name) => match token.and_then(|token| token.strip_prefix(GitUser::ACTING)) {
+                    None => Self::Server(name.clone()),
+                    Some(user) => match trust.users.get_key_value(user).filter(|(_, record)| record.is_valid(now)) {
+                        Some((name, record)) => {
+                            Self::User { name: name.clone(), role: record.role, namespaces: record.namespaces.clone() }
+                        }
+                        None => Self::Nobody("this user has no valid token any more; ask an admin for a new one"),
+                    },
+                },
                 Identity::Node(name) => Self::Node(name.clone()),
             },
             (_, None) => Self::Nobody("the request has neither a token nor a certificate"),

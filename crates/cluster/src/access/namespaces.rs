@@ -8,8 +8,21 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     let none = Spec::empty(after.cluster.clone());
     let before = before.unwrap_or(&none);
     // The pattern has no `..`, so that a new field of `Spec` does not compile until it is compared here too.
-    let Spec { schema: _, cluster, lease, bases, nodes, pools, namespaces: quotas, policy, services, jobs, log_sinks } =
-        after;
+    let Spec {
+        schema: _,
+        cluster,
+        lease,
+        bases,
+        nodes,
+        pools,
+        namespaces: quotas,
+        policy,
+        services,
+        jobs,
+        log_sinks,
+        push,
+        declared_by: _,
+    } = after;
     let mut found = Vec::new();
     if before.cluster != *cluster {
         found.push(format!("the cluster's name {cluster}"));
@@ -20,10 +33,19 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     if before.policy != *policy {
         found.push("the policy".into());
     }
+    if before.push != *push {
+        found.push("the rules for pushes".into());
+    }
     found.extend(differing(&before.bases, bases).map(|name| format!("base {name}")));
     found.extend(differing(&before.nodes, nodes).map(|name| format!("node {name}")));
     found.extend(differing(&before.pools, pools).map(|name| format!("pool {name}")));
-    found.extend(differing(&before.namespaces, quotas).map(|name| format!("the quota of namespace {name}")));
+    // The cluster itself adds and removes the namespaces that teams use.
+    let is_declared = |name: &&Name| {
+        [&before.namespaces, quotas].iter().any(|all| all.get(*name).is_some_and(|quota| quota.team.is_none()))
+    };
+    found.extend(
+        differing(&before.namespaces, quotas).filter(is_declared).map(|name| format!("the quota of namespace {name}")),
+    );
     for name in differing(&before.services, services) {
         let versions = [&before.services, services].into_iter().filter_map(|services| services.get(name));
         for service in versions {

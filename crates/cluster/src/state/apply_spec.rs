@@ -1,15 +1,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{HistoryEntry, StateVersion};
+use icefield_api::StateVersion;
 use icefield_plan::PlannedUnit;
 use icefield_spec::{Name, ResolvedSpec, Revision, ServiceName, Spec, Timestamp};
 
 use super::event::{EventBatch, EventDetails, RolloutEvent, SpecEvent};
 use super::{Effect, Refusal, RolloutSubject, RolloutTarget, ServiceRecord, SpecRefusal, State};
-
-/// The number of specs that the history lists.
-const HISTORY: usize = 100;
 
 impl State {
     pub(super) fn apply_spec(
@@ -87,14 +84,7 @@ impl State {
         let before = self.spec.replace(Arc::clone(&spec));
         self.shorten_lease(at, before.as_deref(), &spec);
         let revision = spec.revision();
-        let mut changed = changed_services(before.as_deref(), &spec);
-        let more_changed = changed.len().saturating_sub(HistoryEntry::NAMED) as u64;
-        changed.truncate(HistoryEntry::NAMED);
-        let entry = HistoryEntry { version, revision, at, changed, more_changed, scaled_to: None, by: None };
-        self.history.push_back(entry);
-        while self.history.len() > HISTORY {
-            self.history.pop_front();
-        }
+        self.add_to_history(version, at, revision, before.as_deref(), &spec);
 
         let is_ordered = self.orders_rollouts();
         let is_named = self.is_named();
@@ -139,21 +129,6 @@ impl State {
         self.find_volumes(&mut events);
         events
     }
-}
-
-/// Returns the names of the services and jobs that differ, sorted.
-fn changed_services(before: Option<&Spec>, after: &Spec) -> Vec<ServiceName> {
-    let before_jobs = before.map(|before| &before.jobs);
-    let before = before.map(|before| &before.services);
-    let changed =
-        after.services.iter().filter(|(name, service)| before.and_then(|before| before.get(*name)) != Some(service));
-    let dropped = before.into_iter().flatten().filter(|(name, _)| !after.services.contains_key(*name));
-    let mut names: BTreeSet<ServiceName> = changed.chain(dropped).map(|(name, _)| name.clone()).collect();
-    let none = BTreeMap::new();
-    let jobs = (before_jobs.unwrap_or(&none), &after.jobs);
-    let all = jobs.0.keys().chain(jobs.1.keys());
-    names.extend(all.filter(|name| jobs.0.get(*name) != jobs.1.get(*name)).cloned());
-    names.into_iter().collect()
 }
 
 fn rollout(service: &ServiceName, event: RolloutEvent) -> EventDetails {

@@ -40,8 +40,26 @@ impl Author {
         self.namespaces.is_empty() || namespace.is_some_and(|namespace| self.namespaces.contains(namespace))
     }
 
+    /// Refuses what belongs to another team; `None` stands for the fleet.
+    ///
+    /// # Errors
+    /// The author may not change the team's namespace.
+    pub fn check_team(&self, team: Option<&Name>) -> Result<(), AccessRefusal> {
+        match self.may_change(team) {
+            true => Ok(()),
+            false => Err(AccessRefusal::Team {
+                author: self.who.clone(),
+                allowed: self.namespaces.clone(),
+                needed: team.cloned(),
+            }),
+        }
+    }
+
     /// Refuses a secret outside the author's namespaces.
-    pub(super) fn check_secret(&self, id: &SecretId) -> Result<(), AccessRefusal> {
+    ///
+    /// # Errors
+    /// The namespaces that the author may change.
+    pub fn check_secret(&self, id: &SecretId) -> Result<(), AccessRefusal> {
         match self.may_change(id.namespace.as_ref()) {
             true => Ok(()),
             false => Err(AccessRefusal::Secret { author: self.who.clone(), allowed: self.namespaces.clone() }),

@@ -1,6 +1,11 @@
-use icefield_api::{AuditFacts, Capacity, EventKind, NodeAction, RolloutAction, StateVersion, SystemEntry, Trouble};
+use std::sync::Arc;
+
+use icefield_api::{
+    AuditFacts, Capacity, Declaration, EventKind, FollowRequest, NodeAction, RepositoryChange, RolloutAction,
+    RoundStep, StateVersion, SystemEntry, Trouble,
+};
 use icefield_placement::{Change, ReplicaId};
-use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::expected::{ExpectedState, Outdated};
@@ -11,7 +16,7 @@ use super::{BaseStep, JobStep, Refusal, SecretStep, TroubleStep, TrustStep, Volu
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "kebab-case")]
 pub enum Command {
-    /// Puts a spec in force.
+    /// Puts the fleet's spec in force. The declarations of teams stay.
     Apply {
         /// The time.
         at: Timestamp,
@@ -20,6 +25,44 @@ pub enum Command {
         /// The state that the spec was planned against. The command is refused if that has changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<ExpectedState>,
+    },
+    /// Puts the spec of a team's declaration in force. Only from version 10 of the commands on, like the next three.
+    Declare {
+        /// The time.
+        at: Timestamp,
+        /// The declaration.
+        declaration: Declaration,
+        /// Its services, jobs and log sinks.
+        spec: Arc<Spec>,
+        /// The state that the spec was checked against. The command is refused if that has changed.
+        expect: Option<ExpectedState>,
+    },
+    /// Takes a step of a push.
+    Repository {
+        /// The time.
+        at: Timestamp,
+        /// The repository.
+        name: RepositoryName,
+        /// The user who pushes: `user anna`.
+        by: String,
+        /// The step.
+        change: RepositoryChange,
+    },
+    /// Begins, changes or ends the following of a branch.
+    Follow {
+        /// The time.
+        at: Timestamp,
+        /// The user with whose rights the branch is applied.
+        user: Option<Name>,
+        /// The declaration and the branch.
+        request: FollowRequest,
+    },
+    /// Takes a step of a followed branch's round.
+    Round {
+        /// The time.
+        at: Timestamp,
+        /// The step.
+        step: RoundStep,
     },
     /// Changes the placement.
     Place {

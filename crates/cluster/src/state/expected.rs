@@ -55,7 +55,7 @@ impl State {
 }
 
 fn line(now: Timestamp, entry: &HistoryEntry) -> String {
-    let HistoryEntry { version, revision, at, changed, more_changed, scaled_to, by } = entry;
+    let HistoryEntry { version, revision, at, changed, more_changed, scaled_to, by, .. } = entry;
     let ago = ago(now, *at);
     let mut names = changed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     if *more_changed > 0 {

@@ -12,13 +12,16 @@ mod author;
 mod base;
 mod base_record;
 mod base_step;
+mod carry_out;
 mod command;
 mod event;
 mod expected;
 mod fingerprint;
 mod folders;
+mod follows;
 mod found_volumes;
 mod generation;
+mod history;
 mod holders;
 mod job;
 mod job_record;
@@ -38,6 +41,8 @@ mod placed;
 mod rebalance;
 mod refusal;
 mod register;
+mod releases;
+mod repositories;
 mod request;
 mod requests;
 mod restart;
@@ -86,9 +91,10 @@ pub use past_specs::KeptSpecs;
 pub use placed::{Decision, Placed};
 pub use rebalance::Rebalance;
 pub use refusal::{
-    AccessRefusal, JobRefusal, NodeRefusal, PlaceRefusal, Refusal, RestartRefusal, RolloutRefusal, SecretRefusal,
-    SpecRefusal, TrustRefusal, Unknown, VolumeRefusal,
+    AccessRefusal, GitRefusal, JobRefusal, NodeRefusal, PlaceRefusal, Refusal, RestartRefusal, RolloutRefusal,
+    SecretRefusal, SpecRefusal, TrustRefusal, Unknown, VolumeRefusal,
 };
+pub use releases::{KeptReleases, SIDE_BY_SIDE};
 pub use request::{Proposal, Request};
 pub use requests::Requests;
 pub use restart::Restart;
@@ -105,12 +111,12 @@ pub use trust::{
 };
 pub use volume_step::{MOVABLE, VolumeStep};
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use icefield_api::{HistoryEntry, StateVersion, SystemEntry};
+use icefield_api::{FollowStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, ServiceName, Spec};
+use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
 use serde::{Deserialize, Serialize};
 
 /// The replicated state.
@@ -176,6 +182,15 @@ pub struct State {
     /// The newest past specs, without the one in force.
     #[serde(default, skip_serializing_if = "KeptSpecs::is_empty")]
     pub kept_specs: KeptSpecs,
+    /// The releases of the teams' declarations.
+    #[serde(default, skip_serializing_if = "KeptReleases::is_empty")]
+    pub releases: KeptReleases,
+    /// The git repositories.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub repositories: BTreeMap<RepositoryName, Arc<Repository>>,
+    /// The branches that declarations follow.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows: Vec<FollowStatus>,
     /// The last events, newest last.
     pub events: VecDeque<EventRecord>,
     /// The events of successful scheduled runs of jobs.
@@ -213,166 +228,6 @@ enum Effect {
 }
 
 impl State {
-    /// Applies the command that leads to `version`. Equal states and commands lead to equal states, and a refused
-    /// command changes nothing. Only the first command of a request is carried out; repetitions get the same outcome.
-    /// Commands that users have asked for are recorded in the audit log.
-    pub fn apply(&mut self, version: StateVersion, proposal: impl Into<Proposal>) -> Applied {
-        let Proposal { mut command, request, author } = proposal.into();
-        if let Some(first) = request.as_ref().and_then(|request| self.requests.outcome(request)) {
-            return first;
-        }
-        let before = self.before();
-        let mut lasting = None;
-        // The spec must be complete before it is compared with the one in force.
-        if let Command::Apply { spec, .. } = &mut command {
-            if let Err(same) = self.adapt_names(spec) {
-                return Applied::Refused(Refusal::Worded(same.to_string()));
-            }
-            lasting = Some(self.scales.lasting(spec));
-            let everything = BTreeSet::new();
-            let namespaces = author.as_ref().map_or(&everything, |author| &author.namespaces);
-            let empty = Spec::empty(spec.cluster.clone());
-            let declared = std::mem::replace(&mut **spec, empty);
-            match self.complete(declared, namespaces) {
-                Ok(complete) => **spec = complete.into_spec(),
-                Err(missing) => return Applied::Refused(SpecRefusal::MissingSecrets(missing).into()),
-            }
-        }
-        let applied = self.carry_out_for(version, command, author);
-        if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting)
-            && lasting != self.scales
-        {
-            (self.scales, self.version) = (lasting, version);
-        }
-        self.keep_spec(version, before);
-        // A client makes a new plan after this outcome, and may then repeat its request.
-        if let Some(request) = request
-            && !matches!(applied, Applied::Outdated(_))
-        {
-            self.requests.remember(request, self.storable(applied.clone()));
-        }
-        applied
-    }
-
-    /// Returns an outcome as the state stores it: in the words of a refusal until all servers read it as data.
-    fn storable(&self, applied: Applied) -> Applied {
-        match applied {
-            Applied::Refused(refusal) if self.commands < TYPED => Applied::Refused(refusal.worded()),
-            applied => applied,
-        }
-    }
-
-    /// Refuses a command that changes something outside its author's namespaces.
-    ///
-    /// # Errors
-    /// The change, and the namespaces that the author may change.
-    pub fn check_author(&self, command: &Command, author: &Author) -> Result<(), AccessRefusal> {
-        match command {
-            Command::Apply { spec, .. } => self.check_namespaces(spec, author),
-            Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
-            Command::Job { job, .. } => self.check_job(job, author),
-            Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
-            _ => Ok(()),
-        }
-    }
-
-    fn carry_out_for(&mut self, version: StateVersion, command: Command, author: Option<Author>) -> Applied {
-        let Some(author) = author else { return self.carry_out(version, command) };
-        if let Err(refusal) = self.check_author(&command, &author) {
-            return Applied::Refused(refusal.into());
-        }
-        let is_spec = matches!(command, Command::Apply { .. });
-        let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
-        let last = self.last_event;
-        let applied = self.carry_out(version, command);
-        if let Applied::Done(_) = applied {
-            self.sign_events(last, &author.who);
-            if let Some(service) = scaled {
-                self.scales.sign(&service, &author.who);
-            }
-            if let Some(entry) = self.history.back_mut().filter(|entry| entry.version == version) {
-                entry.by = Some(author.who.clone());
-            }
-            let revision = self.history.back().filter(|_| is_spec).map(|entry| entry.revision);
-            self.audit.add(author.facts(revision, "done".into()));
-        }
-        applied
-    }
-
-    fn carry_out(&mut self, version: StateVersion, command: Command) -> Applied {
-        let is_spec = matches!(command, Command::Apply { .. });
-        let (steered, base) = match &command {
-            Command::Rollout { service, .. } | Command::Steer { service, .. } => (Some(service.clone()), None),
-            Command::Base { base, .. } => (None, Some(base.clone())),
-            _ => (None, None),
-        };
-        let effect = match command {
-            Command::Apply { at, spec, expect } => match self.outdated(at, &spec, expect) {
-                Some(outdated) => return Applied::Outdated(outdated),
-                None => self.apply_spec(version, at, spec),
-            },
-            Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
-            Command::Register { at, node, address, api, capacity, drivers, plan_schema, started } => {
-                let facts = register::NodeFacts { address, api, capacity, drivers, plan_schema, started };
-                Ok(self.register(at, node, facts))
-            }
-            Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),
-            Command::Node { at, node, action } => self.node(at, &node, action),
-            Command::Rollout { at, service, to, seen, step } => {
-                self.check_rollout_basis(&service, seen).and_then(|()| self.rollout(version, at, &service, to, step))
-            }
-            Command::Steer { at, service, action } => self.steer(version, at, &service, action),
-            Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
-            Command::Base { at, base, to, seen, step } => {
-                self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
-            }
-            Command::System { at, node, entry } => Ok(self.system(at, &node, entry)),
-            Command::Job { at, job, step } => self.job(version, at, &job, step),
-            Command::Rebalance { at, step } => self.rebalance(at, step),
-            Command::Release { at, replica, node, reason } => self.release_holder(at, &replica, &node, &reason),
-            Command::Note { at, notes } => Ok(self.note(at, notes)),
-            Command::Trust { at, step } => self.trust_step(at, step),
-            Command::Secret { at, step } => self.secret_step(version, at, step),
-            Command::Upgrade { commands } => Ok(match commands > self.commands {
-                true => {
-                    let gets_namespaces = !self.is_named() && commands >= NAMED;
-                    self.commands = commands;
-                    if gets_namespaces {
-                        self.add_namespaces();
-                    }
-                    if gets_namespaces { Effect::Basis } else { Effect::Noted }
-                }
-                false => Effect::Nothing,
-            }),
-            Command::Trouble { at, trouble, step } => Ok(self.trouble(at, trouble, step)),
-            Command::Volume { at, step } => self.volume_step(version, at, step),
-            Command::Audit { facts } => {
-                self.audit.add(facts);
-                Ok(Effect::Noted)
-            }
-        };
-        match effect {
-            Err(refusal) => return Applied::Refused(refusal),
-            // The answer to an apply of the spec in force names the version that put it in force.
-            Ok(Effect::Nothing) if is_spec => {
-                return Applied::Unchanged(self.history.back().map_or(self.version, |entry| entry.version));
-            }
-            Ok(Effect::Nothing) => return Applied::Unchanged(self.version),
-            Ok(Effect::Noted) => {}
-            Ok(Effect::Basis) => {
-                self.basis = version;
-                if let Some(record) = steered.and_then(|service| self.services.get_mut(&service)) {
-                    record.basis = version;
-                }
-                if let Some(record) = base.and_then(|base| self.bases.get_mut(&base)) {
-                    record.basis = version;
-                }
-            }
-        }
-        self.version = version;
-        Applied::Done(version)
-    }
-
     /// Returns true if `replica` is declared, or is the open attempt of a job. A daemon may have any index, because its
     /// replicas follow from the nodes.
     pub fn declares_replica(&self, replica: &ReplicaId) -> bool {

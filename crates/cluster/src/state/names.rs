@@ -120,6 +120,10 @@ impl State {
             secrets: _,
             audit: _,
             requests: _,
+            // These exist only once names have namespaces.
+            releases: _,
+            repositories: _,
+            follows: _,
         } = self;
         if let Some(spec) = spec {
             let mut next = Spec::clone(spec);

@@ -8,13 +8,14 @@ use super::State;
 
 impl State {
     /// Returns the packages that a node may need: those of the spec in force, of kept specs, and of the revisions that services and
-    /// jobs can go back to.
+    /// jobs can go back to. The objects of repositories are packages, too.
     pub fn packages(&self) -> BTreeSet<&StorePath> {
-        let specs = self.spec.as_deref().into_iter().chain(self.kept_specs.specs());
+        let specs = self.spec.as_deref().into_iter().chain(self.kept_specs.specs()).chain(self.releases.specs());
         let services = self.services.values().flat_map(|record| record.units.values());
         let jobs = self.jobs.values().flat_map(|record| record.units.values());
         let past = services.chain(jobs).map(|planned| &*planned.unit);
-        specs.flat_map(units).chain(past).flat_map(packages).collect()
+        let packs = self.repositories.values().flat_map(|repository| &repository.packs).map(|pack| &pack.path);
+        specs.flat_map(units).chain(past).flat_map(packages).chain(packs).collect()
     }
 }
 

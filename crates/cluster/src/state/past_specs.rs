@@ -83,15 +83,15 @@ impl State {
     pub(super) fn keep_spec(&mut self, version: StateVersion, before: Option<PreviousSpec>) {
         let is_new = self.history.back().is_some_and(|entry| entry.version == version);
         if let Some(PreviousSpec { version, spec, scales }) = before.filter(|_| is_new) {
-            self.kept_specs.add(version, scales.taken_out(&spec));
+            self.kept_specs.add(version, of_fleet(scales.taken_out(&spec)));
         }
     }
 
-    /// Returns the spec that `version` put in force, with the numbers of replicas of its file; `None` if
+    /// Returns the fleet's spec as `version` put it in force, with the numbers of replicas of its file; `None` if
     /// it is not kept.
     pub fn spec_of(&self, version: StateVersion) -> Option<Arc<Spec>> {
         if self.history.back().is_some_and(|entry| entry.version == version) {
-            return self.spec.as_ref().map(|spec| self.scales.taken_out(spec));
+            return self.spec.as_ref().map(|spec| of_fleet(self.scales.taken_out(spec)));
         }
         let is_known = self.history.iter().any(|entry| entry.version == version);
         let kept = self.kept_specs.0.iter().rfind(|kept| is_known && kept.version <= version);
@@ -101,13 +101,19 @@ impl State {
     /// Returns the versions whose specs are kept, newest first.
     pub fn kept_versions(&self) -> Vec<StateVersion> {
         let oldest = self.kept_specs.0.front().map(|kept| kept.version);
-        let mut versions = self.history.iter().rev().map(|entry| entry.version);
+        let mut versions =
+            self.history.iter().rev().filter(|entry| entry.declaration.is_none()).map(|entry| entry.version);
         versions
             .next()
             .into_iter()
             .chain(versions.take_while(|version| oldest.is_some_and(|oldest| *version >= oldest)))
             .collect()
     }
+}
+
+/// Returns a spec without the declarations of teams, which keep their own past releases.
+fn of_fleet(spec: Arc<Spec>) -> Arc<Spec> {
+    if spec.declared_by.is_empty() { spec } else { Arc::new(Arc::unwrap_or_clone(spec).into_part(None)) }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
-use icefield_api::NodeAction;
+use icefield_api::{NodeAction, RepositoryChange, RepositoryStep};
 use icefield_pki::TokenId;
+use icefield_spec::DeclarationName;
 
 use super::{SecretStep, TrustStep, VolumeStep};
 use crate::Command;
@@ -11,6 +12,18 @@ impl Command {
             Self::Trust { step, .. } => subject_of_trust(step),
             Self::Secret { step: SecretStep::Set { id, .. }, .. } => Some(format!("secret {id}")),
             Self::Secret { step: SecretStep::Remove { id, .. }, .. } => Some(format!("secret {id}, removed")),
+            Self::Declare { declaration, .. } => Some(format!("declaration {}", declaration.name)),
+            Self::Repository {
+                name,
+                change: RepositoryChange { step: RepositoryStep::Move { branch, to }, .. },
+                ..
+            } => {
+                Some(format!("repository {name}, branch {branch} {}", to.as_ref().map_or("deleted", |to| to.as_str())))
+            }
+            Self::Follow { request, .. } => {
+                let url = request.follow.as_ref().map_or("nothing", |follow| follow.url.as_str());
+                Some(format!("{}, follows {url}", DeclarationName::describe(request.declaration.as_ref())))
+            }
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),
             Self::Volume { step, .. } => Some(match step {
                 VolumeStep::Release { owner } => format!("volumes of {owner}, released"),
@@ -43,6 +56,7 @@ fn subject_of_trust(step: &TrustStep) -> Option<String> {
             let namespaces: Vec<&str> = record.namespaces.iter().map(|namespace| namespace.as_str()).collect();
             format!("token of {name}, {} of {}", record.role, namespaces.join(", "))
         }
+        TrustStep::SetSshKeys { name, .. } => format!("SSH keys of {name}"),
         TrustStep::RotateUser { name, .. } | TrustStep::RevokeUser { name } => format!("token of {name}"),
         _ => return None,
     })

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_api::PlannedChange;
-use icefield_spec::Spec;
+use icefield_spec::{DeclarationName, Spec};
 use serde::Serialize;
 
 use super::created;
@@ -31,6 +31,17 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     compare(&mut changes, "namespace", &before.namespaces, &after.namespaces, created::quota);
     if before.policy != after.policy {
         changes.push(update("policy", &after.cluster, &before.policy, &after.policy));
+    }
+    if before.push_policy() != after.push_policy() {
+        changes.push(update("push", &after.cluster, &before.push_policy(), &after.push_policy()));
+    }
+    let known = before.workloads();
+    for name in after.workloads().into_iter().filter(|name| known.contains(name)) {
+        let (old, new) = (before.declared_by.get(name), after.declared_by.get(name));
+        if old != new {
+            let reason = format!("from {} to {}", DeclarationName::describe(old), DeclarationName::describe(new));
+            changes.push(change("owner of", name, "update", reason));
+        }
     }
     compare(&mut changes, "service", &before.services, &after.services, created::service);
     compare(&mut changes, "job", &before.jobs, &after.jobs, created::job);

@@ -30,7 +30,7 @@ pub use endpoints::{all_endpoints, changed_endpoints, endpoints, is_heard_of};
 pub use explain::explain;
 pub use job_status::{job_history, job_statuses};
 pub use node_status::{node_status, unseen_node};
-pub use plan_report::{offline_report, plan_report};
+pub use plan_report::{offline_report, plan_report, restrict_report};
 pub use rollout::{rollout_history, rollout_status};
 pub use secrets::{secrets, secrets_of};
 pub use stale::stale_status;

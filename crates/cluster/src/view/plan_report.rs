@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
-use icefield_spec::{ReplicaIndex, ResolvedSpec, Timestamp};
+use icefield_spec::{DeclarationName, ReplicaIndex, ResolvedSpec, Spec, Timestamp};
 
 use super::declaration::{change, changes};
 use super::volume_changes::volume_changes;
@@ -35,6 +35,30 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let in_force = state.history.back().map(|entry| entry.revision);
     report.basis = Some(PlanBasis { spec: in_force, plan: Some(report.hash()), event: state.last_event });
     report
+}
+
+/// Leaves out what concerns only other declarations than `part`. Their replicas that wait for a place, or that are being rolled
+/// out, are not this plan's business. Those that it moves or takes off their nodes are, and stay in it.
+pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part: Option<&DeclarationName>) {
+    let owner_before = |service: &str| state.spec.as_ref().and_then(|before| before.declared_by.get(service));
+    let is_declared = |service: &str| spec.services.contains_key(service) || spec.jobs.contains_key(service);
+    let is_own = |service: &str| match is_declared(service) {
+        true => spec.declared_by.get(service) == part,
+        false => owner_before(service) == part,
+    };
+    report.unplaced.retain(|replica| {
+        let mut placed = state.placed.placement().service(replica.service.as_str());
+        is_own(replica.service.as_str()) || placed.any(|(index, _)| index == replica.index)
+    });
+    report.changes.retain(|change| match (change.kind.as_str(), change.name.rsplit_once('/')) {
+        ("replica", Some((service, _))) => change.action == "move" || is_own(service),
+        _ => true,
+    });
+    report.placement.retain(|service, _| is_own(service.as_str()));
+    let hash = report.hash();
+    if let Some(basis) = &mut report.basis {
+        basis.plan = Some(hash);
+    }
 }
 
 /// Plans `spec` without a cluster: returns the changes and the placement for a fleet whose nodes have all joined and are empty.

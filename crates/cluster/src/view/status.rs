@@ -58,6 +58,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         jobs: job_statuses(state),
         bases: bases(state, seen),
         nodes: nodes(state, seen),
+        declared_by: spec.map(|spec| spec.declared_by.clone()).unwrap_or_default(),
         stale: None,
     }
 }

@@ -3,21 +3,21 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use console::Term;
-use icefield_api::{ApplyRequest, PlannedScale, StateVersion, Status};
+use icefield_api::PlannedScale;
 use icefield_client::Client;
-use icefield_spec::{Millis, Revision, ServiceName, Spec};
+use icefield_spec::{Millis, Revision, Spec};
 
-use crate::args::{ClusterArgs, SourceArgs};
+use crate::args::ClusterArgs;
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, build_services};
+use crate::building::BuildArguments;
 use crate::command_error::CommandError;
+use crate::followed::Followed;
 use crate::paint::style;
 use crate::progress::{Progress, progress};
 use crate::render::LiveText;
 use crate::saved_plan::SavedPlan;
-use crate::selection::Selection;
-use crate::source::Source;
 use crate::status_follower::StatusFollower;
+use crate::wanted::WantedArgs;
 use crate::{connect, output, packages, render};
 
 /// Changes the cluster to what a file declares
@@ -32,13 +32,7 @@ use crate::{connect, output, packages, render};
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
-    source: SourceArgs,
-    /// Apply the spec of this earlier version (see `icefield history`) instead of a file's. Secrets keep their present values
-    #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
-    version: Option<StateVersion>,
-    /// Change only this service or job to what the file declares, and leave everything else as it is; may be given several times
-    #[arg(long, value_name = "SERVICE", conflicts_with = "version")]
-    only: Vec<ServiceName>,
+    wanted: WantedArgs,
     /// Do not ask. The apply is then refused only if another spec was put in force since the plan was made, and not if nodes
     /// were lost or replicas were moved meanwhile
     #[arg(short, long)]
@@ -59,35 +53,24 @@ pub(crate) struct ApplyArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, CommandError> {
-    let saved = match arguments.version {
+    let wanted = &arguments.wanted;
+    let saved = match wanted.version {
         Some(_) => None,
-        None => SavedPlan::read(&arguments.source.file)?,
+        None => SavedPlan::read(&wanted.source.file)?,
     };
     let is_saved = saved.is_some();
-    if is_saved && !(arguments.source.define.is_empty() && arguments.only.is_empty()) {
-        return Err(CommandError::new("a plan is applied as it is; -D and --only change nothing in it")
+    if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.declaration.is_none()) {
+        return Err(CommandError::new("a plan is applied as it is; -D, --only and --declaration change nothing in it")
             .hint("`icefield plan FILE … --out PLAN` makes another one"));
     }
-    let mut selection = None;
-    let loaded = match saved {
-        Some(SavedPlan { spec, report, .. }) => (spec, Some(report)),
-        None if let Some(version) = arguments.version => (past_spec(cluster, version)?, None),
-        None if !arguments.only.is_empty() => {
-            let build = (&arguments.build, &arguments.builders);
-            let selected = Selection::load(cluster, &arguments.source, &arguments.only, build)?;
-            (selection.insert(selected).spec.clone(), None)
-        }
-        None => {
-            let source = Source::find(&arguments.source)?;
-            let mut spec = source.load()?.spec;
-            build_services(&mut spec, source.folder(), &arguments.build.on(&arguments.builders, cluster)?)?;
-            (spec, None)
-        }
+    let ((mut request, selection), report) = match saved.map(SavedPlan::into_request) {
+        Some((request, report)) => ((request, None), Some(report)),
+        None => (wanted.request(cluster, (&arguments.build, &arguments.builders))?, None),
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
-        let (spec, report) = loaded;
-        let mut request = ApplyRequest::whatever_is_there(spec);
+        let part = request.part().cloned();
+        let scope = Followed { part: part.as_ref(), only: &wanted.only, allow_unplaced: arguments.allow_unplaced };
         let report = match report {
             Some(report) => report,
             None => client.plan(&request).await?,
@@ -103,7 +86,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         if report.changes.is_empty() && report.unplaced.is_empty() && !ends_scale {
             // After a restore from a backup, the servers lack the files of programs.
             send_packages(&client, &request.spec).await?;
-            return unchanged(&client, arguments).await;
+            return unchanged(&client, scope, arguments).await;
         }
         if !report.unplaced.is_empty() && !arguments.allow_unplaced {
             return Err(CommandError::new("some replicas fit nowhere; nothing was changed")
@@ -127,7 +110,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             output::line(&format!("applied as revision {}", applied.revision.short()))?;
             return Ok(0);
         }
-        follow_or_leave(&client, &applied.revision, arguments).await
+        follow_or_leave(&client, &applied.revision, scope, arguments).await
     })
 }
 
@@ -136,18 +119,17 @@ pub(crate) async fn send_packages(client: &Client, spec: &Spec) -> Result<(), Co
     Ok(packages::send(client, spec, |line| output::print_to_stderr(&format!("{line}\n"))).await?)
 }
 
-/// Fetches the spec that was put in force at `version`.
-pub(crate) fn past_spec(cluster: &ClusterArgs, version: StateVersion) -> Result<Spec, CommandError> {
-    let client = connect::require(cluster)?;
-    Ok(connect::runtime()?.block_on(client.past_spec(version))?)
-}
-
 /// Follows until the cluster is as declared or the user presses Ctrl-C.
-async fn follow_or_leave(client: &Client, revision: &Revision, arguments: &ApplyArgs) -> Result<u8, CommandError> {
+async fn follow_or_leave(
+    client: &Client,
+    revision: &Revision,
+    scope: Followed<'_>,
+    arguments: &ApplyArgs,
+) -> Result<u8, CommandError> {
     let limit = arguments.timeout.duration();
     let mut live = LiveText::new(Term::stdout());
     tokio::select! {
-        followed = follow(client, revision, (&arguments.only, arguments.allow_unplaced), limit, &mut live) => followed,
+        followed = follow(client, revision, scope, limit, &mut live) => followed,
         _ = tokio::signal::ctrl_c() => {
             output::line("the cluster goes on; `icefield rollout status` shows how far it is, `icefield rollout undo SERVICE` goes back")?;
             Ok(INTERRUPTED)
@@ -157,10 +139,10 @@ async fn follow_or_leave(client: &Client, revision: &Revision, arguments: &Apply
 
 /// Handles a file that is in force already: ends with the same exit code as the apply that put it in force, because a rollout
 /// that has failed, was rolled back or was undone is still not as declared.
-async fn unchanged(client: &Client, arguments: &ApplyArgs) -> Result<u8, CommandError> {
+async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let mut status = client.status(None, connect::NO_WAIT).await?;
     let Some(revision) = status.revision else { return Ok(0) };
-    restrict(&mut status, &arguments.only);
+    scope.restrict(&mut status);
     match progress(&status, &revision, arguments.allow_unplaced) {
         Progress::Done { .. } => {
             output::line("The cluster is as it declares.")?;
@@ -168,16 +150,7 @@ async fn unchanged(client: &Client, arguments: &ApplyArgs) -> Result<u8, Command
         }
         Progress::Failed(reasons) => Err(failed("not all is as it declares", reasons)),
         _ if arguments.no_wait => Ok(0),
-        _ => follow_or_leave(client, &revision, arguments).await,
-    }
-}
-
-/// Leaves only these services and jobs in `status`; everything if none is named.
-fn restrict(status: &mut Status, only: &[ServiceName]) {
-    if !only.is_empty() {
-        status.services.retain(|service| only.contains(&service.name));
-        status.jobs.retain(|job| only.contains(&job.name));
-        status.bases.clear();
+        _ => follow_or_leave(client, &revision, scope, arguments).await,
     }
 }
 
@@ -185,10 +158,11 @@ fn restrict(status: &mut Status, only: &[ServiceName]) {
 /// nothing.
 pub(crate) async fn standing_failure(
     client: &Client,
-    allow_unplaced: bool,
+    scope: Followed<'_>,
 ) -> Result<Option<CommandError>, CommandError> {
-    let status = client.status(None, connect::NO_WAIT).await?;
-    let progress = status.revision.map(|revision| progress(&status, &revision, allow_unplaced));
+    let mut status = client.status(None, connect::NO_WAIT).await?;
+    scope.restrict(&mut status);
+    let progress = status.revision.map(|revision| progress(&status, &revision, scope.allow_unplaced));
     Ok(match progress {
         Some(Progress::Failed(reasons)) => Some(failed("not all is as it declares", reasons)),
         _ => None,
@@ -232,17 +206,17 @@ pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
 }
 
 /// Follows the cluster until it is as `revision` declares, or cannot get there, or `limit` is over. Returns the exit code.
-/// If `only` names services or jobs, it follows these alone.
 pub(crate) async fn follow(
     client: &Client,
     revision: &Revision,
-    (only, allow_unplaced): (&[ServiceName], bool),
+    scope: Followed<'_>,
     limit: Duration,
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
     let start = Instant::now();
     let mut statuses = StatusFollower::new(client);
     let mut lines: Vec<String> = Vec::new();
+    let mut revision = *revision;
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
@@ -257,8 +231,7 @@ pub(crate) async fn follow(
             ));
         }
         let Some(mut status) = statuses.next(left.min(Duration::from_secs(1))).await? else { continue };
-        restrict(&mut status, only);
-        match progress(&status, revision, allow_unplaced) {
+        match scope.progress(client, &mut status, &mut revision).await {
             Progress::Done { unplaceable } => {
                 live.show(&render::services(&status.services))?;
                 let took = start.elapsed().as_secs_f64();

@@ -6,8 +6,9 @@ use icefield_spec::Spec;
 use serde::Serialize;
 
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
+use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, BuildView, Builds, Scope};
+use crate::building::{BuildArguments, Builds, Scope};
 use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;

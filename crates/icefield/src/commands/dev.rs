@@ -7,7 +7,7 @@ use icefield_spec::Millis;
 use crate::args::SourceArgs;
 use crate::building::BuildArguments;
 use crate::command_error::CommandError;
-use crate::dev::{self, DevSecrets, Options, Registry};
+use crate::dev::{self, DevGit, DevSecrets, Options, Registry};
 use crate::source::Source;
 
 /// Runs a whole cluster on this machine, to try things out
@@ -33,6 +33,12 @@ pub(crate) struct DevArgs {
     /// The number of servers: one or three
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: u8,
+    /// Take `git push`, and print the remote to add. Without FILE, the cluster has two nodes and no services
+    #[arg(long)]
+    push: bool,
+    /// With --push: the file with your public SSH key; by default those in ~/.ssh
+    #[arg(long, value_name = "FILE", requires = "push")]
+    ssh_key: Vec<PathBuf>,
     /// Return once everything is healthy; the cluster goes on in the background
     #[arg(long, help_heading = "Running in the background")]
     detach: bool,
@@ -81,7 +87,7 @@ struct NodeOfDev {
     data: Option<PathBuf>,
 }
 
-pub(crate) fn run(arguments: DevArgs) -> Result<u8, CommandError> {
+pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
     match &arguments.command {
         Some(DevCommand::KillNode(node)) => return dev::cut_power(&node.name, node.data.as_deref()),
         Some(DevCommand::StartNode(node)) => return dev::restore_power(&node.name, node.data.as_deref()),
@@ -94,6 +100,11 @@ pub(crate) fn run(arguments: DevArgs) -> Result<u8, CommandError> {
     if arguments.background {
         // A session of its own keeps the cluster running when the terminal is closed.
         rustix::process::setsid().map_err(|error| CommandError::caused_by("cannot leave the terminal", &error))?;
+    }
+    let git = arguments.push.then(|| DevGit::new(&arguments.ssh_key)).transpose()?;
+    // The file in this folder is the one that will be pushed.
+    if git.is_some() && arguments.source.file.as_os_str() == "." {
+        arguments.source.file = DevGit::fleet()?;
     }
     let source = Source::find(&arguments.source)?;
     let temporary = arguments.temporary || arguments.data.is_none();
@@ -109,6 +120,7 @@ pub(crate) fn run(arguments: DevArgs) -> Result<u8, CommandError> {
         build: arguments.build.clone(),
         servers: arguments.servers,
         secrets: DevSecrets::parse(&arguments.secret)?,
+        git,
     };
     if arguments.detach {
         let background = background(&arguments, &options);
@@ -126,6 +138,10 @@ fn background(arguments: &DevArgs, options: &Options) -> Vec<OsString> {
     }
     if let Some(sample) = options.sample {
         all.extend(["--sample".into(), sample.to_string().into()]);
+    }
+    if let Some(git) = &options.git {
+        all.push("--push".into());
+        all.extend(git.keys.iter().flat_map(|file| ["--ssh-key".into(), file.into()]));
     }
     all.extend(arguments.build.arguments());
     for define in &arguments.source.define {

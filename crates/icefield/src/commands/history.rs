@@ -1,12 +1,15 @@
 use clap::Args;
+use icefield_api::operations::GetReleases;
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use crate::args::{ClusterArgs, DeclarationArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Lists what was applied, when and by whom, newest first
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
+    #[command(flatten)]
+    part: DeclarationArgs,
     #[command(flatten)]
     json: JsonArgs,
     #[command(flatten)]
@@ -15,11 +18,27 @@ pub(crate) struct HistoryArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &HistoryArgs) -> Result<u8, CommandError> {
     let client = connect::require_to_read(cluster, arguments.stale)?;
-    let history = connect::runtime()?.block_on(client.history())?;
+    let runtime = connect::runtime()?;
+    let mut history = runtime.block_on(client.history())?;
+    let part = arguments.part.declaration.as_ref();
+    history.entries.retain(|entry| entry.declaration.as_ref() == part);
+    let mut releases = Vec::new();
+    if let Some(name) = part {
+        releases = runtime.block_on(client.call(GetReleases, [name], &()))?.releases;
+        if releases.is_empty() {
+            return Err(CommandError::new(format!("there is no declaration {name}"))
+                .hint("`icefield declaration list` shows those of teams"));
+        }
+        // The cluster's list is shared by all teams, so it may have lost some.
+        history.kept = releases.iter().map(|release| release.entry.version).collect();
+        history.entries.retain(|entry| !history.kept.contains(&entry.version));
+        history.entries.extend(releases.iter().map(|release| release.entry.clone()));
+        history.entries.sort_by_key(|entry| std::cmp::Reverse(entry.version));
+    }
     if arguments.json.json {
         output::json(&history)?;
     } else {
-        output::print(&render::history(&history))?;
+        output::print(&render::history(&history, &releases))?;
         connect::warn_if_stale(history.stale.as_ref());
     }
     Ok(0)

@@ -61,7 +61,7 @@ fn read_small(path: &Path) -> io::Result<String> {
 }
 
 /// The canonical path of the folder of a Compose file.
-struct ComposeFolder(PathBuf);
+pub(crate) struct ComposeFolder(pub(crate) PathBuf);
 
 impl ProjectFiles for ComposeFolder {
     fn kind(&self, path: &str) -> ProjectEntry {

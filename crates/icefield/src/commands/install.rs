@@ -38,6 +38,9 @@ pub(crate) struct InstallArgs {
     /// Run a server, too; a cluster should have three or five
     #[arg(long)]
     as_server: bool,
+    /// Give the server a git endpoint, for `git push` and `icefield follow`. The machine needs git and bubblewrap
+    #[arg(long)]
+    git: bool,
     /// Run only the server, and no replicas
     #[arg(long)]
     no_agent: bool,
@@ -130,7 +133,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             }
             // A token for any new node cannot push out another machine that has the same host name.
             Step::StartAgent => Some(FirstStart::Join(arguments.join_token(cluster, TokenHolder::Node(None))?)),
-            Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) => None,
+            Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => None,
         };
         installation.take(step, &shell, first).map_err(|error| {
             CommandError::caused_by(format!("cannot {step}"), &error)
@@ -156,6 +159,11 @@ impl InstallArgs {
         if self.no_agent && !server {
             return Err(
                 CommandError::new("--no-agent leaves nothing to install").hint("add --as-server or --new-cluster")
+            );
+        }
+        if self.git && !server {
+            return Err(
+                CommandError::new("a git endpoint runs beside a server").hint("add --as-server or --new-cluster")
             );
         }
         if self.token.is_some() && server && survey.server.is_none() && !self.no_agent {
@@ -196,6 +204,7 @@ impl InstallArgs {
             name,
             address,
             server,
+            git: self.git,
             agent: !self.no_agent,
             servers: self.servers(cluster, address)?,
             program,

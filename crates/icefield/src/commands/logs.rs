@@ -66,14 +66,26 @@ const AT_ONCE: usize = 64;
 const REFRESH: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &LogsArgs) -> Result<u8, CommandError> {
+    read(arguments, || connect::require_to_read(cluster, arguments.stale), |_| true)
+}
+
+/// Shows the output, unless `may_read` refuses the service.
+pub(crate) fn read(
+    arguments: &LogsArgs,
+    client: impl FnOnce() -> Result<Client, CommandError>,
+    may_read: impl Fn(&ServiceName) -> bool,
+) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
     if arguments.since.zip(arguments.until).is_some_and(|(since, until)| since.0 > until.0) {
         return Err(CommandError::new("--since is later than --until")
             .hint("durations count back from now: --since 5m --until 1m"));
     }
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+    let client = client()?;
     connect::runtime()?.block_on(async {
         let service = full_name(&client, &service).await?;
+        if !may_read(&service) {
+            return Err(CommandError::new(format!("your namespaces have no service or job {}", arguments.what)));
+        }
         let began = connect::now();
         let reader = LogsReader {
             client,

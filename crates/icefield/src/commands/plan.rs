@@ -1,17 +1,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use icefield_api::{ApplyRequest, StateVersion};
-use icefield_spec::ServiceName;
 
-use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
+use crate::args::{ClusterArgs, JsonArgs};
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, build_services};
+use crate::building::BuildArguments;
 use crate::command_error::CommandError;
-use crate::commands::apply::{past_spec, send_packages, standing_failure};
+use crate::commands::apply::{send_packages, standing_failure};
+use crate::followed::Followed;
 use crate::saved_plan::SavedPlan;
-use crate::selection::Selection;
 use crate::source::Source;
+use crate::wanted::WantedArgs;
 use crate::{connect, output, render};
 
 /// Shows what `apply` would change, without changing anything
@@ -22,20 +21,14 @@ use crate::{connect, output, render};
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
-    source: SourceArgs,
-    /// Plan the spec of this earlier version (see `icefield history`) instead of a file's. Secrets keep their present values
-    #[arg(long, value_name = "N", conflicts_with_all = ["file", "define", "offline"])]
-    version: Option<StateVersion>,
-    /// Show only the change of this service or job to what the file declares, see `icefield apply --only`; may be given several times
-    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "offline"])]
-    only: Vec<ServiceName>,
+    wanted: WantedArgs,
     #[command(flatten)]
     json: JsonArgs,
     /// Do not count replicas that fit nowhere as an error
     #[arg(long)]
     allow_unplaced: bool,
     /// Plan for the machines that FILE declares, even if a cluster is running
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["version", "only", "declaration"])]
     offline: bool,
     /// Write the plan to a file; `icefield apply PLAN` applies it, as long as it would still do the same
     #[arg(long, value_name = "PLAN", conflicts_with = "offline")]
@@ -47,41 +40,32 @@ pub(crate) struct PlanArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
-    let mut selection = None;
-    let (mut spec, source) = match arguments.version {
-        Some(version) => (past_spec(cluster, version)?, None),
-        None if !arguments.only.is_empty() => {
-            let build = (&arguments.build, &arguments.builders);
-            let selected = Selection::load(cluster, &arguments.source, &arguments.only, build)?;
-            (selection.insert(selected).spec.clone(), None)
-        }
-        None => {
-            let source = Source::find(&arguments.source)?;
-            (source.load()?.spec, Some(source))
-        }
+    let wanted = &arguments.wanted;
+    let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.declaration.is_some();
+    let client = match arguments.offline {
+        true => None,
+        false if needs_cluster => Some(connect::require(cluster)?),
+        false => connect::find(cluster)?,
     };
-    let client = if arguments.offline { None } else { connect::find(cluster)? };
     let offline = client.is_none();
-    // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
-    if let Some(source) = source.filter(|_| !offline) {
-        build_services(&mut spec, source.folder(), &arguments.build.on(&arguments.builders, cluster)?)?;
-    }
-    let mut failure = None;
+    let (mut failure, mut selection) = (None, None);
     let report = match client {
         Some(client) => {
-            let request = ApplyRequest::whatever_is_there(spec);
+            let request;
+            (request, selection) = wanted.request(cluster, (&arguments.build, &arguments.builders))?;
             let runtime = connect::runtime()?;
             let report = runtime.block_on(client.plan(&request))?;
             if let Some(selection) = &selection {
                 selection.check_basis(&report)?;
             }
             if report.changes.is_empty() && !arguments.json.json {
-                failure = runtime.block_on(standing_failure(&client, arguments.allow_unplaced))?;
+                let scope = Followed { part: request.part(), only: &[], allow_unplaced: arguments.allow_unplaced };
+                failure = runtime.block_on(standing_failure(&client, scope))?;
             }
             if let Some(path) = &arguments.out {
                 // The plan may be applied on another machine.
                 runtime.block_on(send_packages(&client, &request.spec))?;
-                SavedPlan::new(request.spec, report.clone()).write(path)?;
+                SavedPlan::new(request, report.clone()).write(path)?;
             }
             report
         }
@@ -91,7 +75,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             )
             .hint("`icefield dev FILE` starts one; --server URL names another"));
         }
-        None => icefield_cluster::view::offline_report(&spec.resolve()).0,
+        // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
+        None => icefield_cluster::view::offline_report(&Source::find(&wanted.source)?.load()?.spec.resolve()).0,
     };
     if arguments.json.json {
         output::json(&report)?;

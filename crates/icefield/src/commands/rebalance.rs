@@ -9,6 +9,7 @@ use icefield_spec::Millis;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::commands::apply;
+use crate::followed::Followed;
 use crate::paint::style;
 use crate::render::LiveText;
 use crate::status_follower::StatusFollower;
@@ -104,7 +105,9 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
         let message = end.map_or_else(|| "ended".to_owned(), |event| event.message.clone());
         output::line(&format!("rebalance {message}"))?;
         let Some(revision) = status.revision else { return Ok(0) };
-        let followed = apply::follow(client, &revision, (&[], true), left, &mut live).await?;
+        let followed =
+            apply::follow(client, &revision, Followed { allow_unplaced: true, ..Followed::default() }, left, &mut live)
+                .await?;
         return Ok(if message.starts_with("done") { followed } else { 1 });
     }
 }

@@ -1,13 +1,17 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use icefield_api::{AdminTokenRequest, Role, TokenProof, UserTokenRequest, UserTokenRotation, UserTokens, Validity};
+use icefield_api::operations::SetSshKeys;
+use icefield_api::{
+    AdminTokenRequest, Role, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokens, Validity,
+};
 use icefield_client::{Client, HttpOptions, IdentityFolder, Keyring};
 use icefield_pki::{ExpectedPeer, TokenId, UserToken};
 use icefield_spec::{Millis, Name};
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
+use crate::ssh_keys::read_ssh_keys;
 use crate::{connect, output, render};
 
 /// Makes, lists, rotates or revokes the tokens of people
@@ -35,6 +39,17 @@ enum TokenCommand {
         /// The time for which the token is valid, like 30d, or `forever`
         #[arg(long, value_name = "TIME", default_value_t)]
         valid: Validity,
+        /// Let the owner push with the public keys in this file, as long as the token is valid; may be given several times
+        #[arg(long, value_name = "FILE")]
+        ssh_key: Vec<PathBuf>,
+    },
+    /// Replaces someone's SSH keys; without a file, removes them
+    Keys {
+        /// The owner's name
+        name: Name,
+        /// The files with the public keys
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
     },
     /// Lists the tokens and their owners
     List {
@@ -78,7 +93,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         match &arguments.command {
-            TokenCommand::Create { name, role, namespace, valid } => {
+            TokenCommand::Create { name, role, namespace, valid, ssh_key } => {
                 let (token, proof) = new_token(&client).await?;
                 let request = UserTokenRequest {
                     name: name.clone(),
@@ -86,6 +101,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
                     role: *role,
                     namespaces: namespace.iter().cloned().collect(),
                     valid: Some(*valid),
+                    ssh_keys: read_ssh_keys(ssh_key)?,
                 };
                 let tokens = client.create_token(&request).await?;
                 output::line(&token.reveal())?;
@@ -97,6 +113,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
                 let tokens = client.rotate_token(name, &request).await?;
                 output::line(&token.reveal())?;
                 print_expiry(&tokens, name, token.id());
+            }
+            TokenCommand::Keys { name, files } => {
+                let request = SshKeys { keys: read_ssh_keys(files)? };
+                client.call(SetSshKeys, [name], &request).await?;
+                output::line(&format!("{name} has {} now", render::count(request.keys.len() as u64, "SSH key")))?;
             }
             TokenCommand::List { json } => {
                 let tokens = client.tokens().await?;

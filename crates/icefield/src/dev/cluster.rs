@@ -10,12 +10,13 @@ use icefield_spec::Name;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
 
+use super::git::{DevGit, RunningGit};
 use super::layout::{Layout, Running, RunningNode, RunningServer};
 use super::process::{ProcessSpec, Supervised};
 use super::reserved_port::ReservedPort;
 use super::slots::Slots;
 use super::stop::kill_replicas;
-use crate::building::NixArguments;
+use crate::building::{BuildArguments, NixArguments};
 use crate::command_error::CommandError;
 use crate::own_files::write_own;
 
@@ -31,6 +32,7 @@ pub(super) struct DevCluster {
     temporary: bool,
     nix: NixArguments,
     servers: BTreeMap<String, (String, Supervised)>,
+    git: Option<(RunningGit, Supervised)>,
     /// The reservations of the servers' ports.
     reserved: Vec<ReservedPort>,
     /// The agents by node, each with the address where it answers DNS.
@@ -64,6 +66,7 @@ impl DevCluster {
             temporary,
             nix,
             servers: BTreeMap::new(),
+            git: None,
             reserved: Vec::new(),
             nodes: BTreeMap::new(),
             notes,
@@ -100,6 +103,32 @@ impl DevCluster {
             self.servers.insert(name.clone(), (url, Supervised::start(spec, self.notes.clone())));
         }
         Ok(())
+    }
+
+    /// Starts the git endpoint. The servers must have been started.
+    pub(super) fn start_git(&mut self, git: &DevGit, build: &BuildArguments) -> Result<RunningGit, CommandError> {
+        let (ssh, reserved) = match ReservedPort::take(DevGit::PORT) {
+            Ok(reserved) => (DevGit::PORT, reserved),
+            Err(_) => self.slots.server("git-ssh")?,
+        };
+        let (http, reserved_too) = self.slots.server("git-http")?;
+        self.reserved.extend([reserved, reserved_too]);
+        self.slots.save(&self.layout)?;
+        let ports = RunningGit { ssh, http };
+        let mut arguments =
+            [vec!["git".into()], self.own("serve"), git.arguments(&self.layout, ports, build)?].concat();
+        arguments.extend(["--server".into(), self.urls().join(",").into()]);
+        let (title, log) = ("git endpoint".into(), self.layout.log("git"));
+        let spec = ProcessSpec {
+            title,
+            arguments,
+            log,
+            power_off_marker: None,
+            end: Signal::TERM,
+            shutdown_timeout: SERVER_TIMEOUT,
+        };
+        self.git = Some((ports, Supervised::start(spec, self.notes.clone())));
+        Ok(ports)
     }
 
     /// Starts agents for those `wanted` nodes that have none yet.
@@ -191,12 +220,13 @@ impl DevCluster {
             temporary: self.temporary,
             servers: servers.collect(),
             nodes: nodes.collect(),
+            git: self.git.as_ref().map(|(ports, _)| *ports),
         }
     }
 
     /// Ends everything. The servers end first, so that they do not replace the replicas of agents that are ending.
     pub(super) async fn stop(self) {
-        stop_all(self.servers.into_values().map(|(_, server)| server)).await;
+        stop_all(self.servers.into_values().map(|(_, server)| server).chain(self.git.map(|(_, git)| git))).await;
         stop_all(self.nodes.into_values().map(|(_, agent)| agent)).await;
         kill_replicas(&self.layout.nodes());
     }

@@ -18,6 +18,7 @@ use super::websites::websites;
 use crate::building::build_services;
 use crate::command_error::CommandError;
 use crate::commands::apply::follow;
+use crate::followed::Followed;
 use crate::open_files::keep_open_files;
 use crate::render::LiveText;
 use crate::{connect, output};
@@ -77,7 +78,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        follow(&client, &revision, (&[], false), limit.saturating_sub(start.elapsed()), &mut live)
+        follow(&client, &revision, Followed::default(), limit.saturating_sub(start.elapsed()), &mut live)
             .await
             .map_err(|error| error.hint("the cluster goes on; `icefield dev --stop` ends it"))?;
         for line in fs::read_to_string(&log)?.lines().filter(|line| line.starts_with(UNSET)) {
@@ -90,6 +91,16 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         // The API answers nobody without the token.
         let api = &running.urls()[0];
         output::line(&format!("  API: curl -H \"Authorization: Bearer $(icefield dev token)\" {api}/v1/status"))?;
+        if let Some(git) = running.git {
+            while std::net::TcpStream::connect(("127.0.0.1", git.ssh)).is_err() {
+                if start.elapsed() > limit {
+                    return Err(CommandError::new("the git endpoint does not start")
+                        .hint(format!("see {}", layout.log("git").display())));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            output::line(&git.advice())?;
+        }
         Ok(0)
     })
 }
@@ -106,11 +117,15 @@ async fn in_force(client: &Client, spec: &Spec) -> Option<Revision> {
     let is_scaled = status.services.iter().any(|service| service.scale.is_some());
     let units = services.chain(spec.jobs.values().map(|job| &job.unit));
     let sinks = spec.log_sinks.values().map(|sink| sink.secret_names());
-    if !is_scaled && units.map(|unit| unit.secret_names()).chain(sinks).all(|names| names.is_empty()) {
+    if !is_scaled
+        && status.declared_by.is_empty()
+        && units.map(|unit| unit.secret_names()).chain(sinks).all(|names| names.is_empty())
+    {
         return None;
     }
-    let mut found = client.spec().await.ok()??;
+    let found = client.spec().await.ok()??;
     let revision = found.revision();
+    let mut found = found.into_part(None);
     found.services.values_mut().for_each(|service| service.unit.secrets.clear());
     for service in &status.services {
         if let (Some(scale), Some(found)) = (&service.scale, found.services.get_mut(&service.name)) {

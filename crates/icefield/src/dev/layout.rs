@@ -11,6 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
+use super::git::RunningGit;
 use crate::command_error::CommandError;
 use crate::own_files::{own_folder, read_own, write_own};
 
@@ -51,6 +52,9 @@ pub(crate) struct Running {
     pub(crate) servers: Vec<RunningServer>,
     /// The agents.
     pub(crate) nodes: Vec<RunningNode>,
+    /// The git endpoint, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) git: Option<RunningGit>,
 }
 
 /// A server of a dev cluster.
@@ -186,7 +190,8 @@ impl Layout {
                 continue;
             }
             if entry.file_type()?.is_dir() {
-                fs::remove_dir_all(entry.path())?;
+                // The stores of builds are read-only.
+                icefield_push::remove_tree(&entry.path());
             } else {
                 fs::remove_file(entry.path())?;
             }

@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use super::apply_loop::{apply, set_given, wait_for_agents};
 use super::cluster::DevCluster;
 use super::followed_apply::FollowedApply;
+use super::git::DevGit;
 use super::layout::{Layout, Running};
 use super::registry::Registry;
 use super::runnable::leave_out_unrunnable;
@@ -22,7 +23,8 @@ use super::sample::{MAX_AGENTS, nodes_to_start};
 use super::secrets::{DevSecrets, UNSET};
 use super::stop::{remove_traces, sweep};
 use super::watched_files::WatchedFiles;
-use crate::building::{BuildArguments, BuildFailure, BuildListener, BuildView, Builds, Scope, end_line};
+use crate::build_view::{BuildView, end_line};
+use crate::building::{BuildArguments, BuildFailure, BuildListener, Builds, Scope};
 use crate::command_error::CommandError;
 use crate::paint::style;
 use crate::render::{self, LiveText};
@@ -45,6 +47,8 @@ pub(crate) struct Options {
     pub(crate) servers: u8,
     /// The secrets that were given on the command line.
     pub(crate) secrets: DevSecrets,
+    /// The git endpoint, if one is wanted.
+    pub(crate) git: Option<DevGit>,
 }
 
 /// The interval for checks of files and processes.
@@ -160,6 +164,9 @@ impl Session<'_> {
         self.live.note(&format!("starting servers and {} agents …", nodes.len()))?;
         self.cluster.start_servers(self.options.servers)?;
         self.cluster.start_nodes(&nodes)?;
+        if let Some(git) = &self.options.git {
+            self.live.note(&self.cluster.start_git(git, &self.options.build)?.advice())?;
+        }
         self.write_running()?;
         if let Some(dns) = self.cluster.dns() {
             let cluster = &evaluated.spec.cluster;

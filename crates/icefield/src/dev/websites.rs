@@ -4,7 +4,7 @@ use icefield_api::{ReplicaState, ServiceStatus, Status};
 use icefield_spec::{ServiceName, ServiceRef, Spec};
 
 /// Returns a line with the address of each website: of a service that has a port named `http` and that no other one uses.
-pub(super) fn websites(spec: &Spec, status: &Status) -> Vec<String> {
+pub(crate) fn websites(spec: &Spec, status: &Status) -> Vec<String> {
     let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
     let find = |user: &ServiceName, used: &ServiceRef| spec.find_service(used, user.namespace()).ok().cloned();

@@ -184,6 +184,7 @@ mod tests {
         spec.services.insert(name("web").into(), Service::new(1, unit));
         let bad = ClusterFacts {
             tokens: vec![UserTokenStatus {
+                ssh_keys: Default::default(),
                 name: name("anna"),
                 role: Role::Admin,
                 namespaces: Default::default(),

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_spec::Name;
 
-use crate::args::ClusterArgs;
+use super::ImageSources;
 use crate::command_error::CommandError;
 use crate::connect;
 use crate::environment::variable;
@@ -16,17 +16,20 @@ pub(super) type LoginSecret<'a> = (&'a Name, Option<&'a Name>);
 pub(super) fn find(
     registry: &str,
     secret: Option<LoginSecret<'_>>,
-    cluster: Option<&ClusterArgs>,
+    sources: &ImageSources<'_>,
 ) -> Result<Option<RegistryLogin>, CommandError> {
-    if let (Some((secret, namespace)), Some(cluster)) = (secret, cluster)
-        && let Some(client) = connect::find(cluster)?
-    {
+    if let Some((secret, namespace)) = secret {
         let request = RegistryLoginRequest {
             secret: secret.clone(),
             namespace: namespace.cloned(),
             registry: registry.to_owned(),
         };
-        return Ok(Some(connect::runtime()?.block_on(client.registry_login(&request))?));
+        if let Some((_, login)) = sources.logins.iter().find(|(known, _)| *known == request) {
+            return Ok(Some(login.clone()));
+        }
+        if let Some(client) = sources.cluster.map(connect::find).transpose()?.flatten() {
+            return Ok(Some(connect::runtime()?.block_on(client.registry_login(&request))?));
+        }
     }
     let below = |name: &str, file: &str| variable(name).map(|folder| PathBuf::from(folder).join(file));
     let files = [

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_spec::{Container, Image, ImageReference, Name, Run, Spec, StoredImage};
 
 use self::store::ImageStore;
@@ -30,6 +31,8 @@ pub(crate) struct ImageSources<'a> {
     pub(crate) mirror: Option<&'a str>,
     /// The cluster that has the secrets with logins, if there is one yet.
     pub(crate) cluster: Option<&'a ClusterArgs>,
+    /// The logins that were fetched from the cluster beforehand.
+    pub(crate) logins: &'a [(RegistryLoginRequest, RegistryLogin)],
     /// The longest time for one build.
     pub(crate) timeout: Duration,
     pub(crate) listener: &'a dyn BuildListener,

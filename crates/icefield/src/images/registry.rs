@@ -46,7 +46,7 @@ pub(super) fn pull(
     let base = Url::parse(&mirror.map_or_else(|| base_url(&reference.registry), str::to_owned))
         .map_err(|error| failed(&error).hint("the URL of a mirror begins with https:// or http://"))?;
     let host = if mirror.is_some() { base.authority() } else { &reference.registry };
-    let login = login::find(host, secret, sources.cluster)?;
+    let login = login::find(host, secret, sources)?;
     let options = HttpOptions { redirects: true, connect: PAUSE, separate_connections: true, ..HttpOptions::default() };
     let mut registry = RegistryClient {
         runtime: connect::runtime()?,

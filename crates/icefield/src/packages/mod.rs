@@ -11,7 +11,7 @@ use icefield_cache::{Packages, StoreDir};
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
 pub(crate) use self::folder::within;
-pub(crate) use self::send::{SendError, send};
+pub(crate) use self::send::{SendError, send, send_from};
 use crate::building::BuildFailure;
 use crate::command_error::CommandError;
 use crate::home::home;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use icefield_api::FilePart;
+use icefield_cache::Packages;
 use icefield_client::{Client, ClientError};
 use icefield_cluster::state::packages_of;
 use icefield_spec::{Spec, StorePath};
@@ -36,9 +37,22 @@ impl From<SendError> for CommandError {
 }
 
 /// Sends the packages of `spec` that were packed here, unless the cluster has them. `report` receives a line for each that is sent.
-pub(crate) async fn send(client: &Client, spec: &Spec, mut report: impl FnMut(&str)) -> Result<(), SendError> {
-    for path in packages_of(spec) {
-        let packages = open().map_err(SendError::Other)?;
+pub(crate) async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
+    let paths = packages_of(spec);
+    if paths.is_empty() {
+        return Ok(());
+    }
+    send_from(&open().map_err(SendError::Other)?, client, paths, report).await
+}
+
+/// Does the same for those of `paths` that are among `packages`.
+pub(crate) async fn send_from(
+    packages: &Packages,
+    client: &Client,
+    paths: impl IntoIterator<Item = &StorePath>,
+    mut report: impl FnMut(&str),
+) -> Result<(), SendError> {
+    for path in paths {
         let name = path.base_name();
         let unreadable = |error: io::Error| {
             SendError::Other(CommandError::caused_by(format!("the package {} cannot be read", path.short()), &error))

@@ -1,4 +1,4 @@
-use icefield_api::{Event, EventKind, History, HistoryEntry};
+use icefield_api::{Event, EventKind, History, HistoryEntry, Release};
 use icefield_spec::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -28,12 +28,18 @@ pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
 }
 
 /// Returns a line for each spec that was put in force.
-pub(crate) fn history(history: &History) -> String {
+pub(crate) fn history(history: &History, releases: &[Release]) -> String {
     let mut table = Table::new(["VERSION", "WHEN", "REVISION", "BY", "SERVICES"]);
     for entry in &history.entries {
         let when = time(entry.at, "%Y-%m-%d %H:%M:%S");
         let by = entry.by.as_deref().filter(|by| *by != "local").unwrap_or_default().to_owned();
-        table.row([entry.version.to_string(), when, entry.revision.short(), by, changed_services(entry)]);
+        let release = releases.iter().find(|release| release.entry.version == entry.version);
+        let commit =
+            release.and_then(|release| release.commit.as_ref()).map(|commit| format!("commit {}", commit.short()));
+        let withdrawn = release.filter(|release| release.withdrawn).map(|_| "withdrawn".to_owned());
+        let origin: Vec<String> = commit.into_iter().chain(withdrawn).collect();
+        let origin = if origin.is_empty() { String::new() } else { format!(" ({})", origin.join(", ")) };
+        table.row([entry.version.to_string(), when, entry.revision.short(), by, changed_services(entry) + &origin]);
     }
     let kept: Vec<String> = history.kept.iter().map(ToString::to_string).collect();
     match kept.as_slice() {

@@ -112,6 +112,7 @@ mod tests {
         let listed = |secrets: &[Option<Timestamp>]| {
             let id = "abcdefg2".parse::<TokenId>().unwrap();
             let token = UserTokenStatus {
+                ssh_keys: Default::default(),
                 name: icefield_spec::Name::new("vera").unwrap(),
                 role: Role::Viewer,
                 namespaces: Default::default(),

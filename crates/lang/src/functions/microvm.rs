@@ -29,7 +29,12 @@ pub(crate) static MICROVM: Function = Function {
                   memory is that of the service, and its console is the log.",
         parameters: &[
             optional_positional("modules", "[nix_file(\"guest.nix\")]", "[]", "The NixOS modules of the guest."),
-            optional("nixpkgs", "\"github:NixOS/nixpkgs/nixos-26.05\"", "None", "The nixpkgs for the modules."),
+            optional(
+                "nixpkgs",
+                "\"github:NixOS/nixpkgs/nixos-26.05\"",
+                "None",
+                "The nixpkgs for the modules, or a NixOS configuration to add them to: \".#web\".",
+            ),
             optional("kernel", "\"vmlinuz\"", "None", "The kernel: a file, or fetch()."),
             optional("initrd", "\"initrd.img\"", "None", "The initial file system in memory: a file, or fetch()."),
             optional(

@@ -36,6 +36,7 @@ pub(crate) static NAMESPACE: Function = Function {
             memory: call.field("memory", |arg| arg.bytes()),
             resources: call.field_or("resources", BTreeMap::new(), resources),
             max_priority: call.field_or("max_priority", 0, |arg| arg.whole(least.into(), most.into())),
+            team: None,
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Namespace(quota));
         Outcome::Nothing

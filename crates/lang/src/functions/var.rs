@@ -1,6 +1,8 @@
+use icefield_spec::Name;
 use starlark::values::Value;
 
 use super::{Function, Outcome};
+use crate::TeamContext;
 use crate::call::Call;
 use crate::call_site::Step;
 use crate::docs::{FunctionDoc, optional, positional};
@@ -10,7 +12,7 @@ pub(crate) static VAR: Function = Function {
     doc: FunctionDoc {
         name: "var",
         summary: "A value from the command line: -D NAME=VALUE. It is read as a number, or as True or False, if the \
-                  default is one.",
+                  default is one. A team's declaration also has \"namespace\", and \"environment\": \"production\" or its branch.",
         parameters: &[
             positional("name", "\"replicas\"", "The name."),
             optional("default", "6", "…", "The value if none was given. Without it, one must be given."),
@@ -25,7 +27,8 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     let default = call.given("default");
     call.session.read_vars.borrow_mut().insert(name.clone());
     let location = call.location(Step::Parameter { name: "name", position: 0 });
-    match (call.session.vars.get(&name), default) {
+    let given = call.session.vars.get(&name).map(String::as_str).or_else(|| of_team(call.session.team?, &name));
+    match (given, default) {
         (Some(text), default) => match parse(text, default) {
             Ok(outcome) => outcome,
             Err(wanted) => {
@@ -38,10 +41,21 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
         (None, Some(default)) => Outcome::Given(default),
         (None, None) => {
             let report = Report::new(location, format!("the variable {name:?} is not given"));
-            let help = format!("give -D {name}=…, or write var({name:?}, default = …)");
+            let push =
+                if call.session.team.is_some() { format!(" (git push -o set={name}=…)") } else { String::new() };
+            let help = format!("give -D {name}=…{push}, or write var({name:?}, default = …)");
             call.session.report(report.label("it has no default").help(help));
             Outcome::Invalid
         }
+    }
+}
+
+/// Returns the variables that the file of a team has without anybody setting them.
+fn of_team<'a>(team: &'a TeamContext, name: &str) -> Option<&'a str> {
+    match name {
+        "environment" => Some(team.declaration.branch.as_ref().map_or("production", Name::as_str)),
+        "namespace" => Some(team.namespace.as_str()),
+        _ => None,
     }
 }
 

@@ -19,6 +19,8 @@ pub struct Installation {
     pub address: IpAddr,
     /// True if it runs a server.
     pub server: bool,
+    /// True if its server has a git endpoint.
+    pub git: bool,
     /// True if it runs an agent.
     pub agent: bool,
     /// The URLs of the cluster's servers, without spaces, `%` and `$`.
@@ -38,6 +40,8 @@ pub enum Step {
     WriteUnit(Unit),
     /// Starts the server, now and at every boot.
     StartServer,
+    /// Starts the git endpoint, now and at every boot.
+    StartGit,
     /// Starts the agent, now and at every boot.
     StartAgent,
 }
@@ -65,6 +69,10 @@ impl Installation {
         let server = Unit::of_server(path, &self.name, self.address);
         if self.server && !(keeps_program && survey.server.is_some() && survey.runs(&server)) {
             steps.extend([Step::CreateUser, Step::WriteUnit(server), Step::StartServer]);
+        }
+        let git = Unit::of_git(path, self.address);
+        if self.git && !(keeps_program && survey.runs(&git)) {
+            steps.extend([Step::WriteUnit(git), Step::StartGit]);
         }
         let agent = Unit::of_agent(path, &self.name, self.address, &self.servers);
         if self.agent && !(keeps_program && survey.node.is_some() && survey.runs(&agent)) {
@@ -96,6 +104,7 @@ impl Installation {
                 };
                 shell.feed(&start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}")), &settings)
             }
+            Step::StartGit => shell.feed(&start(Unit::GIT, &format!("{SERVER_DATA}-git")), ""),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
                 shell.feed(&start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem")), &settings)
@@ -141,6 +150,7 @@ impl fmt::Display for Step {
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
             Self::StartServer => write!(f, "start {}, now and at every boot", Unit::SERVER),
+            Self::StartGit => write!(f, "start {}, now and at every boot", Unit::GIT),
             Self::StartAgent => write!(f, "start {}, now and at every boot", Unit::AGENT),
         }
     }

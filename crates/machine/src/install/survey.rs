@@ -85,7 +85,7 @@ impl Survey {
     /// # Errors
     /// It cannot be reached, or not as root.
     pub fn of(shell: &Shell) -> io::Result<Self> {
-        let (server, agent) = (Unit::SERVER, Unit::AGENT);
+        let (server, agent, git) = (Unit::SERVER, Unit::AGENT, Unit::GIT);
         let output = shell.run(&format!(
             r#"set +e
             command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null; }}
@@ -98,7 +98,7 @@ impl Survey {
             for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
             [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
             [ -f {AGENT_DATA}/identity.pem ] && echo "node=$(command_of {agent} | sed -n 's/.* --node \([a-z0-9-]*\) .*/\1/p')"
-            for unit in {server} {agent}; do
+            for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
                 echo "running-$unit=$(sha256sum < /etc/systemd/system/$unit.service | cut -c -64)"
@@ -118,7 +118,7 @@ impl Survey {
             units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),
             server: text("server"),
             node: text("node"),
-            running: [server, agent].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
+            running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
             is_upgrading: facts.contains_key("upgrading"),
         })
     }

@@ -2,7 +2,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use icefield_spec::Name;
 
-use super::{AGENT_DATA, AGENT_PORT, PROGRAM, SERVER_DATA, SERVER_PORT};
+use super::{AGENT_DATA, AGENT_PORT, GIT_PORT, PROGRAM, SERVER_DATA, SERVER_PORT};
 
 /// The user that the server runs as.
 pub(super) const SERVER_USER: &str = "icefield-server";
@@ -52,9 +52,19 @@ KillMode=process
 Delegate=yes
 ";
 
+/// A git endpoint makes namespaces, which a server may not. As root, it can give builds users that own nothing.
+const GIT_SETTINGS: &str = "\
+# The kernel ends a build when memory runs out, which must not end the endpoint.
+OOMPolicy=continue
+# Its memory holds keys and secrets.
+LimitCORE=0
+ProtectHome=yes
+ProtectSystem=full
+";
+
 const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target";
 
-/// A unit of systemd for a server or an agent.
+/// A unit of systemd for a server, a git endpoint or an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
     /// Its name, without `.service`.
@@ -68,6 +78,15 @@ impl Unit {
     pub const SERVER: &str = "icefield-server";
     /// The name of the agent's unit.
     pub const AGENT: &str = "icefield-agent";
+    /// The name of the git endpoint's unit.
+    pub const GIT: &str = "icefield-git";
+
+    pub(super) fn of_git(program: &str, address: IpAddr) -> Self {
+        let [server, ssh, https] = [SERVER_PORT, GIT_PORT, GIT_PORT + 1].map(|port| SocketAddr::new(address, port));
+        let command =
+            format!("{program} git serve --data {SERVER_DATA} --server https://{server} --ssh {ssh} --https {https}");
+        Self::new(Self::GIT, &format!("{ONLINE} {}.service", Self::SERVER), &command, GIT_SETTINGS)
+    }
 
     pub(super) fn of_server(program: &str, name: &Name, address: IpAddr) -> Self {
         let listen = SocketAddr::new(address, SERVER_PORT);

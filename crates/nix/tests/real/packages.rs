@@ -93,6 +93,7 @@ fn lines_are_passed_on_while_it_is_built_with_nix() {
     let stop = AtomicBool::new(false);
     let cache = project.cache();
     let scope = Scope {
+        reserved: Vec::new(),
         folder: project.folder.path().join("shop"),
         nixpkgs: "x".into(),
         search_path: None,

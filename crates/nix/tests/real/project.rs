@@ -76,6 +76,7 @@ impl Project {
         let stop = AtomicBool::new(false);
         let cache = self.cache();
         let scope = Scope {
+            reserved: Vec::new(),
             folder: self.folder.path().join("shop"),
             nixpkgs: self.nixpkgs.clone(),
             search_path: None,

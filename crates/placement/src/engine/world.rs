@@ -58,6 +58,8 @@ pub(crate) struct World {
 #[derive(Debug)]
 pub(crate) struct Limits {
     pub(crate) namespace: Name,
+    /// The namespace whose limits hold instead, for both together.
+    team: Option<Name>,
     pub(crate) replicas: Option<u32>,
     /// The limit of each resource; `None` if there is none.
     pub(crate) amounts: Vec<Option<i64>>,
@@ -72,7 +74,7 @@ impl Limits {
             other => quota.resources.contains_key(resources.name(other)),
         };
         let amounts = resources.ids().map(|resource| limited(resource).then(|| all[resource.at()])).collect();
-        Self { namespace: namespace.clone(), replicas: quota.replicas, amounts }
+        Self { namespace: namespace.clone(), team: quota.team.clone(), replicas: quota.replicas, amounts }
     }
 }
 
@@ -217,7 +219,9 @@ impl World {
     }
 
     pub(crate) fn find_quota(&self, namespace: &Name) -> Option<QuotaId> {
-        self.quotas.iter().position(|limits| limits.namespace == *namespace).map(QuotaId::new)
+        let find = |namespace: &Name| self.quotas.iter().position(|limits| limits.namespace == *namespace);
+        let own = find(namespace)?;
+        Some(QuotaId::new(self.quotas[own].team.as_ref().and_then(find).unwrap_or(own)))
     }
 
     /// Returns the existing nodes, sorted by name.

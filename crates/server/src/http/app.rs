@@ -63,6 +63,8 @@ pub(crate) struct App {
     pub(crate) request_clock: std::sync::Mutex<RequestClock>,
     /// Locked while a search for a better layout is running.
     pub(crate) search_lock: Arc<Mutex<()>>,
+    /// Locked while a spec of several declarations is checked and put in force.
+    pub(crate) apply_turn: Mutex<()>,
     /// Locked while a status is made and written.
     pub(crate) status_turn: Arc<Mutex<()>>,
     /// Locked by the one request that may wait for the observations in [`App::look`].

@@ -137,7 +137,7 @@ fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
         from,
         operation: operation.id.to_owned(),
         subject: path.chars().take(Author::SUBJECT).collect(),
-        namespaces: caller.namespaces(),
+        namespaces: state.with_environments(caller.namespaces(), None),
     };
     match allows(&caller, operation.access, operation.parameter("node", path)) {
         Ok(()) => Ok(Sender { caller, presented, author }),

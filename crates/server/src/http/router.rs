@@ -13,8 +13,8 @@ use super::failure::Failure;
 use super::guard::front;
 use super::handler::{Route, route};
 use super::{
-    bases, closures, cluster, endpoints, enrol, jobs, nodes, packages, peers, rebalance, rollouts, scale, secrets,
-    servers, services, sessions, specs, trust, usage, volume_moves, volumes,
+    bases, closures, cluster, declarations, endpoints, enrol, git, jobs, nodes, packages, peers, rebalance, rollouts,
+    scale, secrets, servers, services, sessions, specs, trust, usage, volume_moves, volumes,
 };
 
 /// The OpenAPI document. It is created only once, because it never changes.
@@ -23,6 +23,7 @@ static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(openapi);
 static ROUTES: LazyLock<[Route; OPERATIONS.len()]> = LazyLock::new(routes);
 
 /// Returns all operations with their handlers.
+#[expect(clippy::too_many_lines, reason = "it is a table, with a line for each operation")]
 fn routes() -> [Route; OPERATIONS.len()] {
     [
         route(GetStatus, cluster::status),
@@ -34,6 +35,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(StopRebalance, rebalance::stop),
         route(GetHistory, specs::history),
         route(GetPastSpec, specs::past_spec),
+        route(GetReleases, declarations::releases),
         route(ListEvents, cluster::events),
         route(AddNote, cluster::note),
         route(ListJobs, jobs::list),
@@ -80,6 +82,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ListTokens, trust::tokens),
         route(CreateToken, trust::create_token),
         route(RotateToken, trust::rotate_token),
+        route(SetSshKeys, trust::set_ssh_keys),
         route(RevokeTokens, trust::revoke_token),
         route(RecoverAdmin, trust::admin_token),
         route(GetAuditLog, trust::audit),
@@ -95,6 +98,14 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetPackageInfo, packages::info),
         route(GetPackage, packages::files),
         route(ConfirmHeartbeat, nodes::alive),
+        route(ListRepositories, git::repositories),
+        route(GetRepository, git::repository),
+        route(ChangeRepository, git::change),
+        route(IdentifyGitUser, git::identify),
+        route(GetHostKeySeed, git::host_key),
+        route(ListFollows, git::follows),
+        route(SetFollow, git::set_follow),
+        route(StepRound, git::step_round),
     ]
 }
 

@@ -10,9 +10,9 @@ use icefield_api::{
 };
 use icefield_cluster::State as Agreed;
 use icefield_cluster::access::{Caller, NewSecretRead};
-use icefield_cluster::state::{Author, MissingSecret, SecretId, SecretStep, Version};
+use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, view};
-use icefield_spec::{Name, ResolvedSpec, SecretVersion, Spec};
+use icefield_spec::{DeclarationName, Name, ResolvedSpec, SecretVersion, Spec};
 use icefield_vault::{ClusterKey, PublicKey, VaultError};
 use serde::Deserialize;
 
@@ -47,8 +47,11 @@ pub(crate) async fn set(
     // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
     let write = write.salted(&*key.salt());
     let state = app.state().await?;
+    let write = write.reaching(&state, id.namespace.as_ref());
     let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
     if first.is_none() {
+        // The answer says if the value is the present one, which only the secret's team may learn.
+        write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Refusal::from)?;
         check_room(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }
     if first.is_none() && value.text().is_none() {
@@ -79,7 +82,17 @@ fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), 
     /// The number of secrets in a namespace from which such a deployer may not add another one.
     const MOST: usize = 1_000;
     let records = &state.secrets.records;
-    let full = || records.keys().filter(|other| other.namespace == id.namespace).nth(MOST - 1).is_some();
+    // A team can have any number of environments, so they count together.
+    let full = || {
+        let team = id.namespace.as_ref().and_then(|namespace| state.team_of(namespace));
+        let namespaces: BTreeSet<&Name> = records.keys().filter_map(|other| other.namespace.as_ref()).collect();
+        let own: BTreeSet<&Name> = namespaces.into_iter().filter(|other| state.team_of(other) == team).collect();
+        records
+            .keys()
+            .filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other)))
+            .nth(MOST - 1)
+            .is_some()
+    };
     if !is_restricted || records.contains_key(id) || !full() {
         return Ok(());
     }
@@ -123,6 +136,7 @@ pub(crate) async fn remove(
 ) -> Result<Json<SecretList>, Failure> {
     let SecretRemoval { namespace, force } = query(&uri)?;
     let id = SecretId { namespace, name: name(&secret)? };
+    let write = write.reaching(&*app.state().await?, id.namespace.as_ref());
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(Json(view::secrets(&*app.group.state().await)))
@@ -137,11 +151,11 @@ pub(crate) async fn registry_login(
 ) -> Result<Json<RegistryLogin>, Failure> {
     let RegistryLoginRequest { secret, namespace, registry } = body.parse().await?;
     let id = SecretId { namespace, name: secret };
-    let own = &sender.author.namespaces;
+    let state = app.state().await?;
+    let own = state.with_environments(sender.author.namespaces.clone(), id.namespace.as_ref());
     if !own.is_empty() && !id.namespace.as_ref().is_some_and(|namespace| own.contains(namespace)) {
         return Err(Failure::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
     }
-    let state = app.state().await?;
     let (number, version) =
         state.secrets.newest(&id).ok_or_else(|| Failure::not_found(format!("there is no secret {id}")))?;
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
@@ -251,8 +265,13 @@ pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, Failure> {
 
 /// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it
 /// uses. Refuses the spec if a secret does not exist. Its author may change `namespaces`; all if empty.
-pub(crate) fn resolved(state: &Agreed, spec: Spec, namespaces: &BTreeSet<Name>) -> Result<ResolvedSpec, Failure> {
-    let missing = match state.complete(spec, namespaces) {
+pub(crate) fn resolved(
+    state: &Agreed,
+    spec: Spec,
+    namespaces: &BTreeSet<Name>,
+    part: Option<&DeclarationName>,
+) -> Result<ResolvedSpec, Failure> {
+    let missing = match state.complete(spec, namespaces, part) {
         Ok(complete) => return Ok(complete),
         Err(missing) => missing,
     };

@@ -12,13 +12,13 @@ use icefield_cluster::access::check_overreach;
 use icefield_cluster::state::{ExpectedState, MOVABLE, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA};
-use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
+use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
 use super::app::{App, outdated, settle};
 use super::blocking::may_block;
 use super::body::JsonBody;
+use super::declarations::{is_shared, namespace, own_basis, prepare, whole_spec};
 use super::failure::Failure;
-use super::names::adapt_names;
 use super::packages::{check_stored, unsent};
 use super::reading::{Answer, Encoded, Read};
 use super::secrets::resolved;
@@ -40,7 +40,7 @@ pub(crate) async fn history(State(app): State<Arc<App>>, uri: Uri) -> Result<Ans
     Ok(read.answer(History { schema: SCHEMA, entries, kept, stale: read.stale }))
 }
 
-/// Returns an earlier spec by its version in the history.
+/// Returns an earlier spec of the fleet by its version in the history.
 pub(crate) async fn past_spec(
     State(app): State<Arc<App>>,
     Path(version): Path<String>,
@@ -62,13 +62,14 @@ pub(crate) async fn plan(
     sender: Sender,
     body: JsonBody<ApplyRequest>,
 ) -> Result<Json<PlanReport>, Failure> {
-    let request = body.parse().await?;
-    let mut spec = checked(&app, request.spec)?;
-    adapt_names(&app, &mut spec).await?;
+    let mut request = body.parse().await?;
+    prepare(&app, &mut request).await?;
     let state = app.state().await?;
+    let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
+    let spec = whole_spec(&app, &state, &request, Some(&sender.author))?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec)?;
-    let (_, report) = report(&state, spec, &sender.author.namespaces)?;
+    let (_, report) = report(&state, spec, &namespaces, request.part())?;
     Ok(Json(report))
 }
 
@@ -79,19 +80,25 @@ pub(crate) async fn apply(
 ) -> Result<Json<ApplyResponse>, Failure> {
     /// The maximum number of times that the plan is made, because something may change while it is being made.
     const TURNS: usize = 10;
-    let ApplyRequest { spec, allow_unplaced, expect } = body.parse().await?;
-    let mut declared = checked(&app, spec)?;
-    adapt_names(&app, &mut declared).await?;
-    let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
-    check_readable(&app, &declared).await?;
-    check_stored(&app, &declared).await?;
+    let mut request = body.parse().await?;
+    prepare(&app, &mut request).await?;
+    check_readable(&app, &request.spec).await?;
+    check_stored(&app, &request.spec).await?;
+    let state = app.state().await?;
+    let write = write.reaching(&state, namespace(&request).as_ref());
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
+    // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
+    let _alone = if is_shared(&state, &request) { Some(app.apply_turn.lock().await) } else { None };
     let mut turn = 0;
     loop {
         turn += 1;
         let state = app.state().await?;
-        let (spec, plan) = report(&state, declared.clone(), &namespaces)?;
+        let expect = own_basis(&state, &request);
+        let declared = whole_spec(&app, &state, &request, write.author().as_ref())?;
+        let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
+        let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
         let revision = spec.revision();
+        let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
         let applied = match app.previous_outcome(&write, &state) {
             Some(first) => first,
             None => {
@@ -101,29 +108,34 @@ pub(crate) async fn apply(
                     check_volumes(&state, &spec)?;
                     check_plan(&state, expect.as_ref(), &plan, app.clock.now())?;
                 }
-                if !plan.unplaced.is_empty() && !allow_unplaced {
+                if !plan.unplaced.is_empty() && !request.allow_unplaced {
                     return Err(unplaced(&plan).into());
                 }
                 // The state checks this once more, because something may change in between.
                 let basis = |expect: &PlanBasis| expect.plan.map(|_| state.basis);
                 let asked = expect.map(|expect| ExpectedState { spec: expect.spec, basis: basis(&expect) });
-                let expect = asked.or_else(|| expected_state(&state, &spec, &namespaces));
-                match state.outdated(app.clock.now(), &spec, expect) {
-                    Some(outdated) => Applied::Outdated(outdated),
-                    None => {
+                let expect = asked.or_else(|| expected_state(&state, &spec, &namespaces, is_shared(&state, &request)));
+                let at = app.clock.now();
+                match (state.outdated(at, &spec, expect), request.declaration.clone()) {
+                    (Some(outdated), _) => Applied::Outdated(outdated),
+                    (None, Some(declaration)) => {
+                        let spec = Arc::new(request.spec.clone());
+                        app.offer(&write, Command::Declare { at, declaration, spec, expect }).await?
+                    }
+                    (None, None) => {
                         // The log has the numbers of replicas of the file, and not those that someone has set.
-                        let mut spec = Box::new(spec.into_spec());
+                        let mut spec = spec.into_spec();
                         set_numbers(&mut spec, &numbers);
-                        let command = Command::Apply { at: app.clock.now(), spec, expect };
-                        app.offer(&write, command).await?
+                        let spec = Box::new(spec.into_part(None));
+                        app.offer(&write, Command::Apply { at, spec, expect }).await?
                     }
                 }
             }
         };
         let again = match &applied {
             Applied::Outdated(Outdated::Basis) => true,
-            // A request that does not say which spec it expects to be in force accepts another one.
-            Applied::Outdated(Outdated::Spec(_)) => expect.is_none(),
+            // Another spec has come between the checks and the command. The next turn finds out if that matters.
+            Applied::Outdated(Outdated::Spec(_)) => is_current,
             _ => false,
         };
         if again && turn < TURNS {
@@ -191,6 +203,9 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
             format!("a server is silent, or runs an earlier version that cannot read the root of base {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
+    if spec.push.is_some() {
+        super::declarations::check_side_by_side(app).await?;
+    }
     /// The version of the commands in which specs can have leases.
     const LEASES: u32 = 3;
     if spec.lease.is_none() || app.group.state().await.commands >= LEASES {
@@ -232,13 +247,18 @@ fn check_volumes(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Fai
 
 /// Returns the spec and the placement that must still be current when the command is applied, if the checks above
 /// depend on them.
-fn expected_state(state: &icefield_cluster::State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Option<ExpectedState> {
+fn expected_state(
+    state: &icefield_cluster::State,
+    spec: &Spec,
+    namespaces: &BTreeSet<Name>,
+    is_shared: bool,
+) -> Option<ExpectedState> {
     let moves = state.spec.as_deref().is_some_and(|before| {
         let mut services = spec.services.iter();
         services
             .any(|(name, after)| before.services.get(name).is_some_and(|before| before.namespace != after.namespace))
     });
-    let depends = moves || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
+    let depends = moves || is_shared || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
     let in_force = state.history.back().map(|entry| entry.revision);
     // If a service changes its namespace, the placement matters too: until then, a replica may get volumes in the old
     // namespace.
@@ -296,11 +316,16 @@ fn report(
     state: &icefield_cluster::State,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
+    part: Option<&DeclarationName>,
 ) -> Result<(ResolvedSpec, PlanReport), Failure> {
     state.check_cluster(&spec).map_err(Refusal::from)?;
-    let scaled = state.scales.planned(&spec);
-    let spec = resolved(state, spec, namespaces)?;
-    let report = PlanReport { scaled, ..view::plan_report(state, &spec) };
+    let mut scaled = state.scales.planned(&spec);
+    scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
+    let spec = resolved(state, spec, namespaces, part)?;
+    let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
+    if part.is_some() || !spec.declared_by.is_empty() {
+        view::restrict_report(&mut report, state, &spec, part);
+    }
     Ok((spec, report))
 }
 

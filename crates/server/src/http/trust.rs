@@ -5,8 +5,8 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
     AdminTokenRequest, AuditEntry, AuditLog, AuthorityStatus, CaStatus, Done, ErrorCode, JoinRole, JoinTokenRequest,
-    JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, TrustAnswer, UserTokenRequest, UserTokenRotation,
-    UserTokens, Validity,
+    JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, SshKeys, TrustAnswer, UserTokenRequest,
+    UserTokenRotation, UserTokens, Validity,
 };
 use icefield_cluster::Command;
 use icefield_cluster::State as Agreed;
@@ -17,6 +17,7 @@ use icefield_vault::AuthorityRecord;
 use serde::Deserialize;
 
 use super::app::{App, name};
+use super::declarations::check_side_by_side;
 use super::enrol::no_trust;
 use super::failure::Failure;
 use super::secrets::{failure, key_to_seal_with};
@@ -132,7 +133,10 @@ pub(crate) async fn create_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<UserTokenRequest>,
 ) -> Result<Json<UserTokens>, Failure> {
-    let UserTokenRequest { name, token, role, namespaces, valid } = body.parse().await?;
+    let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
+    if !ssh_keys.is_empty() {
+        check_side_by_side(&app).await?;
+    }
     let now = app.clock.now();
     let secret = Secret::new(token, valid.unwrap_or_default().ends(now));
     let record = UserRecord {
@@ -140,6 +144,7 @@ pub(crate) async fn create_token(
         namespaces,
         secrets: vec![secret],
         created: now,
+        ssh_keys,
         by: write.author().map_or_else(String::new, |author| author.who),
     };
     change_trust(&app, &write, TrustStep::CreateUser { name, record }).await?;
@@ -159,6 +164,18 @@ pub(crate) async fn rotate_token(
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
 }
 
+/// Replaces the SSH keys of a user.
+pub(crate) async fn set_ssh_keys(
+    State(app): State<Arc<App>>,
+    Path(user): Path<String>,
+    JsonWrite(write, body): JsonWrite<SshKeys>,
+) -> Result<Json<UserTokens>, Failure> {
+    let SshKeys { keys } = body.parse().await?;
+    check_side_by_side(&app).await?;
+    change_trust(&app, &write, TrustStep::SetSshKeys { name: name(&user)?, keys }).await?;
+    Ok(Json(all_tokens(&app, &*app.group.state().await)))
+}
+
 /// Gives an admin a new token because a server asks for it. A server has the authority's key, so this gives it no power
 /// that it does not have anyway.
 pub(crate) async fn admin_token(
@@ -174,7 +191,14 @@ pub(crate) async fn admin_token(
                 let by = write.author().map_or_else(String::new, |author| author.who);
                 let role = Role::Admin;
                 let namespaces = Default::default();
-                let record = UserRecord { role, namespaces, secrets: vec![token], created: at, by };
+                let record = UserRecord {
+                    role,
+                    namespaces,
+                    secrets: vec![token],
+                    created: at,
+                    by,
+                    ssh_keys: Default::default(),
+                };
                 TrustStep::CreateUser { name: name.clone(), record }
             }
             Some(record) if record.role == Role::Admin => {

@@ -3,8 +3,9 @@ use std::iter;
 use axum::extract::{FromRequest, Request};
 use axum::http::{Method, Uri};
 use bytes::Bytes;
+use icefield_cluster::State;
 use icefield_cluster::state::{self, Author, Fingerprint};
-use icefield_spec::Timestamp;
+use icefield_spec::{Name, Timestamp};
 
 use super::body::JsonBody;
 use super::failure::Failure;
@@ -32,6 +33,14 @@ impl Write {
     /// who does not have `salt`.
     pub(crate) fn salted(self, salt: &[u8]) -> Self {
         Self { content: Fingerprint::of([salt, &self.body]), ..self }
+    }
+
+    /// Lets the author change `namespace`, if that is an environment of the author's team, which need not exist yet.
+    pub(crate) fn reaching(mut self, state: &State, namespace: Option<&Name>) -> Self {
+        if let Some(author) = &mut self.author {
+            author.namespaces = state.with_environments(std::mem::take(&mut author.namespaces), namespace);
+        }
+        self
     }
 
     /// Returns the request's author.

@@ -145,6 +145,7 @@ mod tests {
         let entry = |(version, spec): &(u64, Spec)| {
             let revision = spec.revision();
             HistoryEntry {
+                declaration: None,
                 version: StateVersion::new(*version),
                 revision,
                 at: Timestamp::EPOCH,

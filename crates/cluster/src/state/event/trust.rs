@@ -43,6 +43,11 @@ pub enum TrustEvent {
         /// The machine.
         machine: Identity,
     },
+    /// A user got other SSH keys.
+    SshKeysChanged {
+        /// The user.
+        user: Name,
+    },
     /// A user got a token.
     UserCreated {
         /// The user.
@@ -81,7 +86,10 @@ impl TrustEvent {
             Self::Founded => "cluster".into(),
             Self::JoinTokenCreated { id, .. } | Self::JoinTokenRevoked { id } => format!("join token {id}"),
             Self::Enrolled { machine, .. } | Self::Adopted { machine } | Self::Revoked { machine } => named(machine),
-            Self::UserCreated { user, .. } | Self::UserRotated { user } | Self::UserRevoked { user } => {
+            Self::UserCreated { user, .. }
+            | Self::SshKeysChanged { user }
+            | Self::UserRotated { user }
+            | Self::UserRevoked { user } => {
                 format!("token of {user}")
             }
             Self::Sealed | Self::RotationStarted | Self::RotationAdvanced { .. } => "authority".into(),
@@ -97,6 +105,7 @@ impl TrustEvent {
             Self::Adopted { .. } => "issued itself a certificate: it has the cluster's state".into(),
             Self::Revoked { .. } => "its certificates are no longer valid".into(),
             Self::UserCreated { by, role, .. } => format!("made by {by}, role {role}"),
+            Self::SshKeysChanged { .. } => "has other SSH keys".into(),
             Self::UserRotated { .. } => "replaced by a new one".into(),
             Self::Sealed => "its private key is sealed from now on".into(),
             Self::RotationStarted => "a new one is made known to every machine".into(),

@@ -41,6 +41,16 @@ pub enum AccessRefusal {
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
     },
+    /// A declaration or a repository of another team.
+    #[error("{author} may use the namespaces {} alone, and this needs {}", names(.allowed), .needed.as_ref().map_or("all", Name::as_str))]
+    Team {
+        /// The author.
+        author: String,
+        /// The namespaces that the author may change.
+        allowed: BTreeSet<Name>,
+        /// The team's namespace; `None` for the fleet.
+        needed: Option<Name>,
+    },
     /// A spec that changes more than the author's namespaces.
     #[error(
         "{author} may change services of the namespaces {} alone, and this changes {}{}",

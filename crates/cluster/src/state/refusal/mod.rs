@@ -5,6 +5,7 @@
 //! programs.
 
 mod access;
+mod git;
 mod job;
 mod node;
 mod place;
@@ -21,6 +22,7 @@ use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessRefusal;
+pub use self::git::GitRefusal;
 pub use self::job::JobRefusal;
 pub use self::node::NodeRefusal;
 pub use self::place::PlaceRefusal;
@@ -80,6 +82,9 @@ pub enum Refusal {
     /// The cluster's trust cannot be changed like this.
     #[error(transparent)]
     Trust(#[from] TrustRefusal),
+    /// The repository or the followed branch cannot be changed like this.
+    #[error(transparent)]
+    Git(#[from] GitRefusal),
     /// A refusal as earlier releases stored it: in words.
     #[error("{0}")]
     #[serde(untagged)]
@@ -95,6 +100,7 @@ impl Refusal {
             Self::Spec(refusal) => refusal.code(),
             Self::Rollout(refusal) => refusal.code(),
             Self::Trust(refusal) => refusal.code(),
+            Self::Git(refusal) => refusal.code(),
             Self::Stale { .. }
             | Self::Place(_)
             | Self::Restart(_)

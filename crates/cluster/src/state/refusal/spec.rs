@@ -18,6 +18,9 @@ pub enum SpecRefusal {
         /// The name in the spec.
         declared: Name,
     },
+    /// A team's declaration comes before the fleet's.
+    #[error("the cluster has no machines yet; an operator declares them first, with `icefield apply FILE`")]
+    NoFleet,
     /// The spec names secrets that do not exist.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     MissingSecrets(Vec<MissingSecret>),
@@ -43,7 +46,7 @@ impl SpecRefusal {
         match self {
             Self::MissingSecrets(_) => ErrorCode::UnknownSecret,
             Self::ScaledDaemon { .. } => ErrorCode::Unsupported,
-            Self::OtherCluster { .. } | Self::NotScaled { .. } => ErrorCode::Conflict,
+            Self::OtherCluster { .. } | Self::NoFleet | Self::NotScaled { .. } => ErrorCode::Conflict,
         }
     }
 }

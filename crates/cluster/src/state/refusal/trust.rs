@@ -127,6 +127,9 @@ pub enum TrustRefusal {
         "{0} has a token already; `icefield token rotate {0}` gives another one, `icefield token revoke {0}` takes it away"
     )]
     UserExists(Name),
+    /// Another user has the SSH key.
+    #[error("{0} has this SSH key already; a key belongs to one user")]
+    SshKeyTaken(Name),
     /// The limit of the number of users is reached.
     #[error("there are {limit} users already; revoke the tokens of some")]
     TooManyUsers {
@@ -175,6 +178,7 @@ impl TrustRefusal {
             | Self::TokenIdTaken
             | Self::TooManyJoinTokens { .. }
             | Self::UserExists(_)
+            | Self::SshKeyTaken(_)
             | Self::TooManyUsers { .. }
             | Self::OnlyAdmin(_) => ErrorCode::Conflict,
         }

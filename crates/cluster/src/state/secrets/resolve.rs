@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use icefield_spec::{LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
+use icefield_spec::{DeclarationName, LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, how_to_set};
@@ -125,36 +125,51 @@ impl State {
     ///
     /// If the author may only change `namespaces` (all if empty), services and jobs outside of them keep their
     /// versions. So the author neither runs a finished job of others again because of a new secret, nor fails because
-    /// one of others was removed by force.
+    /// one of others was removed by force. The same holds for those of other declarations than `part`.
     ///
     /// # Errors
     /// The missing secrets.
-    pub fn complete(&self, mut spec: Spec, namespaces: &BTreeSet<Name>) -> Result<ResolvedSpec, Vec<MissingSecret>> {
+    pub fn complete(
+        &self,
+        mut spec: Spec,
+        namespaces: &BTreeSet<Name>,
+        part: Option<&DeclarationName>,
+    ) -> Result<ResolvedSpec, Vec<MissingSecret>> {
         self.scales.fill_in(&mut spec);
-        let missing = self.fill_in_secrets(&mut spec, namespaces);
+        let missing = self.fill_in_secrets(&mut spec, namespaces, part);
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }
     }
 
-    fn fill_in_secrets(&self, spec: &mut Spec, namespaces: &BTreeSet<Name>) -> Vec<MissingSecret> {
-        let Some(in_force) = self.spec.as_deref().filter(|_| !namespaces.is_empty() && self.is_upgraded()) else {
+    fn fill_in_secrets(
+        &self,
+        spec: &mut Spec,
+        namespaces: &BTreeSet<Name>,
+        part: Option<&DeclarationName>,
+    ) -> Vec<MissingSecret> {
+        let has_others = !namespaces.is_empty() || part.is_some() || !spec.declared_by.is_empty();
+        let Some(in_force) = self.spec.as_deref().filter(|_| has_others && self.is_upgraded()) else {
             return self.secrets.resolve(spec);
         };
-        let is_theirs = |namespace: &Option<Name>| !namespace.as_ref().is_some_and(|own| namespaces.contains(own));
+        let owners = &spec.declared_by;
+        let is_theirs = |name: &ServiceName, namespace: &Option<Name>| {
+            let is_allowed = namespaces.is_empty() || namespace.as_ref().is_some_and(|own| namespaces.contains(own));
+            !is_allowed || owners.get(name) != part
+        };
         let mut missing = Vec::new();
         for (name, service) in &mut spec.services {
             let before = in_force.services.get(name).filter(|before| before.namespace == service.namespace);
-            let before = before.filter(|before| is_theirs(&before.namespace)).map(|before| &before.unit);
+            let before = before.filter(|before| is_theirs(name, &before.namespace)).map(|before| &before.unit);
             let user = format!("service {name}");
             missing.extend(self.secrets.keep_or_fill(user, service.namespace.as_ref(), &mut service.unit, before));
         }
         for (name, job) in &mut spec.jobs {
             let before = in_force.jobs.get(name).filter(|before| before.namespace == job.namespace);
-            let before = before.filter(|before| is_theirs(&before.namespace)).map(|before| &before.unit);
+            let before = before.filter(|before| is_theirs(name, &before.namespace)).map(|before| &before.unit);
             let user = format!("job {name}");
             missing.extend(self.secrets.keep_or_fill(user, job.namespace.as_ref(), &mut job.unit, before));
         }
         for (name, sink) in &mut spec.log_sinks {
-            let before = in_force.log_sinks.get(name).filter(|_| is_theirs(&sink.namespace));
+            let before = in_force.log_sinks.get(name).filter(|_| is_theirs(name, &sink.namespace));
             match before.filter(|before| before.secret_names() == sink.secret_names()) {
                 Some(before) => sink.secrets.clone_from(&before.secrets),
                 None => missing.extend(self.secrets.fill_sink(name, sink)),

@@ -1,7 +1,7 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::RotationPhase;
+use icefield_api::{RotationPhase, SshKey};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use icefield_vault::{AuthorityKey, AuthorityRecord, Sealed};
@@ -105,6 +105,13 @@ pub enum TrustStep {
         /// The time for which the old token stays valid.
         #[serde(with = "icefield_spec::plain_millis")]
         overlap: Millis,
+    },
+    /// Replaces the SSH keys of a user. Only from version 10 of the commands on.
+    SetSshKeys {
+        /// The user.
+        name: Name,
+        /// The keys.
+        keys: BTreeSet<SshKey>,
     },
     /// Revokes the tokens of a user.
     RevokeUser {
@@ -241,6 +248,10 @@ impl Trust {
                 self.rotate_user(at, &name, token, overlap)?;
                 TrustEvent::UserRotated { user: name }
             }
+            TrustStep::SetSshKeys { name, keys } => {
+                self.set_ssh_keys(&name, keys)?;
+                TrustEvent::SshKeysChanged { user: name }
+            }
             TrustStep::RevokeUser { name } => {
                 self.revoke_user(&name)?;
                 TrustEvent::UserRevoked { user: name }
@@ -278,6 +289,7 @@ impl Trust {
             secrets: vec![token],
             created: at,
             by: "the first server".into(),
+            ssh_keys: BTreeSet::new(),
         };
         self.users.insert(admin, record);
         Ok(())

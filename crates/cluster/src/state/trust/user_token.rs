@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{Role, TokenProof, UserTokenStatus};
+use icefield_api::{Role, SshKey, TokenProof, UserTokenStatus};
 use icefield_pki::{Fingerprint, TokenHash, TokenId, UserToken};
 use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ pub struct UserRecord {
     pub created: Timestamp,
     /// The author.
     pub by: String,
+    /// The keys with which the user pushes by SSH. Only from version 10 of the commands on.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ssh_keys: BTreeSet<SshKey>,
 }
 
 /// The record of a user's token.
@@ -51,6 +54,11 @@ impl Secret {
 }
 
 impl UserRecord {
+    /// Returns true if the user has a token that has not expired.
+    pub fn is_valid(&self, now: Timestamp) -> bool {
+        self.secrets.iter().any(|secret| secret.is_good(now))
+    }
+
     /// Describes the user for the API. Expired tokens are left out.
     pub fn status(&self, name: &Name, now: Timestamp) -> UserTokenStatus {
         let good = self.secrets.iter().filter(|secret| secret.is_good(now));
@@ -61,6 +69,7 @@ impl UserRecord {
             created: self.created,
             by: self.by.clone(),
             secrets: good.map(|secret| (secret.id, secret.expires)).collect(),
+            ssh_keys: self.ssh_keys.clone(),
         }
     }
 }
@@ -103,8 +112,22 @@ impl Trust {
             return Err(TrustRefusal::TokenExpired);
         }
         self.check_free(&record.secrets)?;
+        self.check_keys(&name, &record.ssh_keys)?;
         self.users.insert(name, record);
         Ok(())
+    }
+
+    /// Replaces the SSH keys of a user.
+    pub(super) fn set_ssh_keys(&mut self, name: &Name, keys: BTreeSet<SshKey>) -> Result<(), Refusal> {
+        self.check_keys(name, &keys)?;
+        self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?.ssh_keys = keys;
+        Ok(())
+    }
+
+    /// Refuses a key of another user, because the key alone says who pushes.
+    fn check_keys(&self, name: &Name, keys: &BTreeSet<SshKey>) -> Result<(), TrustRefusal> {
+        let other = self.users.iter().find(|(other, record)| *other != name && !record.ssh_keys.is_disjoint(keys));
+        other.map_or(Ok(()), |(other, _)| Err(TrustRefusal::SshKeyTaken(other.clone())))
     }
 
     /// Gives a user another token. The earlier ones expire after `overlap`.

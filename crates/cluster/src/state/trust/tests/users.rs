@@ -14,6 +14,7 @@ fn tokens_of_people_end_are_rotated_and_revoked() {
     assert_eq!(who(&cluster, &admin), Ok(("admin".into(), Role::Admin)));
     assert!(who(&cluster, &new()).is_err());
     let record = |token: &UserToken, role, namespaces: &[&str], expires| UserRecord {
+        ssh_keys: Default::default(),
         role,
         namespaces: namespaces.iter().map(|text| name(text)).collect(),
         secrets: vec![secret(token, expires)],

@@ -1,0 +1,164 @@
+//! Texts of git and SSH that are checked when they are read, so that they are safe as arguments of programs and in files.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The error for a text that does not have the expected form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidText(&'static str);
+
+macro_rules! checked_text {
+    ($(#[doc = $doc:literal])+ $name:ident, $is_valid:expr, $expected:literal) => {
+        $(#[doc = $doc])+
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(try_from = "String")]
+        pub struct $name(String);
+
+        impl $name {
+            /// Returns the text.
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl TryFrom<String> for $name {
+            type Error = InvalidText;
+
+            fn try_from(text: String) -> Result<Self, InvalidText> {
+                if $is_valid(&text) { Ok(Self(text)) } else { Err(InvalidText($expected)) }
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = InvalidText;
+
+            fn from_str(text: &str) -> Result<Self, InvalidText> {
+                text.to_owned().try_into()
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(&self.0)
+            }
+        }
+
+        impl schemars::JsonSchema for $name {
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!({ "type": "string", "description": $expected })
+            }
+        }
+    };
+}
+
+checked_text! {
+    /// The SHA-1 hash of a commit.
+    CommitId, is_commit, "a commit is named by 40 hexadecimal digits"
+}
+
+checked_text! {
+    /// The name of a branch, without `refs/heads/`.
+    BranchName, is_branch,
+    "the name of a branch has at most 100 letters, digits, '.', '_', '-' and '/', and each part begins with a letter or digit"
+}
+
+checked_text! {
+    /// A public key as OpenSSH writes it, without its comment: `ssh-ed25519 AAAA…`.
+    SshKey, is_key, "a public key is its type, a space, and base 64, like `ssh-ed25519 AAAA…`"
+}
+
+checked_text! {
+    /// The URL of a repository elsewhere.
+    GitUrl, is_url,
+    "the URL of a repository begins with https://, http://, git:// or ssh://, or is like git@HOST:PATH, and has no password in it"
+}
+
+impl CommitId {
+    /// Returns the first digits, for people.
+    pub fn short(&self) -> &str {
+        &self.0[..8]
+    }
+}
+
+fn is_commit(text: &str) -> bool {
+    text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Accepts fewer names than `git check-ref-format` does.
+fn is_branch(text: &str) -> bool {
+    let is_part = |part: &str| {
+        part.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+            && !part.ends_with('.')
+            && !part.ends_with(".lock")
+    };
+    text.len() <= 100 && text != "HEAD" && !text.contains("..") && text.split('/').all(is_part)
+}
+
+fn is_key(text: &str) -> bool {
+    let is_of = |text: &str, signs: &[u8]| {
+        !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
+    };
+    text.len() <= 4_096 && text.split_once(' ').is_some_and(|(kind, key)| is_of(kind, b"-@.") && is_of(key, b"+/="))
+}
+
+fn is_url(text: &str) -> bool {
+    let (is_ssh, authority) = match text.split_once("://") {
+        Some((scheme @ ("https" | "http" | "git" | "ssh"), rest)) => {
+            (scheme == "ssh", rest.split('/').next().unwrap_or_default())
+        }
+        Some(_) => return false,
+        None => match text.split_once(':') {
+            Some((authority, path))
+                if authority.contains('@') && !authority.contains('/') && !path.starts_with(':') =>
+            {
+                (true, authority)
+            }
+            _ => return false,
+        },
+    };
+    // Every user of the cluster can read the URL, and forges take tokens in the place of a user's name.
+    let host = match authority.split_once('@') {
+        Some((user, host)) if is_ssh && !user.contains(':') => host,
+        Some(_) => return false,
+        None => authority,
+    };
+    let is_word = |text: &str| text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[');
+    text.len() <= 1_000 && text.bytes().all(|byte| byte.is_ascii_graphic()) && is_word(authority) && is_word(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_branch_looks_like_an_option_or_leads_elsewhere() {
+        assert!(["main", "feature/JIRA-12_x", "v1.2"].into_iter().all(is_branch));
+        for bad in ["", "-x", "--upload-pack=x", "a/-b", "a..b", "../a", "a/", "a b", "a.lock", "HEAD", "a@{1}", "a\n"]
+        {
+            assert!(!is_branch(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_url_names_a_network_and_no_secret() {
+        assert!(
+            ["https://a.example/b.git", "ssh://git@a:22/b", "git@a.example:o/r", "git://[::1]/r"]
+                .into_iter()
+                .all(is_url)
+        );
+        for bad in
+            ["/srv/r", "file:///r", "ext::sh -c x", "ext::a@b", "https://token@a/b", "ssh://-oX/r", "-x@a:b", "a@-x:b"]
+        {
+            assert!(!is_url(bad), "{bad}");
+        }
+    }
+}

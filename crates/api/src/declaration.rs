@@ -1,0 +1,70 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_spec::{DeclarationName, Spec};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{CommitId, HistoryEntry};
+
+/// The declaration that an apply replaces, if that is not the fleet's. A spec without services, jobs and log sinks removes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Declaration {
+    /// Its name.
+    pub name: DeclarationName,
+    /// The commit that the spec was made from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitId>,
+    /// The values that `var()` had. They are kept for the next push.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, String>,
+    /// True if the release in force has failed or is rolled back, so that no later rollback returns to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withdraws: bool,
+}
+
+impl Declaration {
+    /// The most bytes in the names and values of [`Self::variables`] together.
+    pub const VARIABLES: usize = 16 << 10;
+
+    /// Creates the declaration `name` for a spec that comes from no commit.
+    pub const fn new(name: DeclarationName) -> Self {
+        Self { name, commit: None, variables: BTreeMap::new(), withdraws: false }
+    }
+}
+
+/// One spec that a declaration has had.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Release {
+    /// Its version, time and author, and the services that it changed.
+    pub entry: HistoryEntry,
+    /// The commit that it was made from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitId>,
+    /// The values that `var()` had.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variables: BTreeMap<String, String>,
+    /// True if it has failed or was rolled back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withdrawn: bool,
+    /// Its services, jobs and log sinks.
+    pub spec: Arc<Spec>,
+}
+
+/// The releases of a declaration.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Releases {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The last releases, the one in force first. Empty if there is no such declaration.
+    pub releases: Vec<Release>,
+}
+
+impl Releases {
+    /// Returns the release that a rollback goes to: the newest good one that declares something else than the one in force.
+    pub fn previous(&self) -> Option<&Release> {
+        let (current, earlier) = self.releases.split_first()?;
+        earlier.iter().find(|release| !release.withdrawn && release.spec != current.spec)
+    }
+}

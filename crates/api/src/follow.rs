@@ -1,0 +1,171 @@
+use std::collections::BTreeMap;
+
+use icefield_spec::{DeclarationName, Millis, Name, Revision, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, Turn};
+
+/// A branch elsewhere that the cluster keeps a declaration equal to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Follow {
+    /// The repository.
+    pub url: GitUrl,
+    /// The branch.
+    pub branch: BranchName,
+    /// The folder of the repository with the declaration; empty for its top.
+    #[serde(default)]
+    pub folder: String,
+    /// The time between two fetches.
+    pub every: Millis,
+    /// True if drift is undone. Otherwise it is only reported.
+    pub heal: bool,
+    /// The public keys of SSH or OpenPGP, one of which must have signed each new commit. Without any, no signature is needed.
+    #[serde(default)]
+    pub signers: Vec<String>,
+    /// The secret with `USER:PASSWORD` or a private SSH key for the repository. It is in the namespace of the declaration's team.
+    #[serde(default)]
+    pub credentials: Option<Name>,
+    /// The branch that gets the cluster's own changes for review.
+    #[serde(default)]
+    pub review: Option<BranchName>,
+    /// The values for `var()`.
+    #[serde(default)]
+    pub variables: BTreeMap<String, String>,
+    /// The hash of the secret in the URL of its webhook.
+    pub hook: Revision,
+}
+
+impl Follow {
+    /// The shortest time between two fetches.
+    pub const OFTEN: Millis = Millis::new(5_000);
+}
+
+/// Begins, changes or ends the following of a branch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FollowRequest {
+    /// The declaration; none for the fleet's.
+    pub declaration: Option<DeclarationName>,
+    /// The branch to follow; none to stop. The declaration then stays as it is.
+    pub follow: Option<Follow>,
+}
+
+/// A followed branch and the outcome of its last round.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FollowStatus {
+    /// The declaration; none for the fleet's.
+    pub declaration: Option<DeclarationName>,
+    /// The branch.
+    pub follow: Follow,
+    /// The user with whose rights it is applied; none in a cluster without users.
+    pub user: Option<Name>,
+    /// The time of the next round, in milliseconds since 1970 (UTC).
+    pub due: Timestamp,
+    /// The lease of the server that is carrying out a round.
+    pub turn: Option<Turn>,
+    /// The outcome of the last round.
+    pub report: Option<FollowReport>,
+}
+
+/// The outcome of a round.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FollowReport {
+    /// The end of the round, in milliseconds since 1970 (UTC).
+    pub at: Timestamp,
+    /// The outcome.
+    pub outcome: FollowOutcome,
+    /// The newest commit of the branch that was fetched.
+    pub fetched: Option<CommitId>,
+    /// The newest commit that was applied and has become healthy.
+    pub applied: Option<CommitId>,
+    /// The version of the declaration's last change that was compared with the commit.
+    pub compared: Option<StateVersion>,
+    /// The reasons of a failure, or the drift.
+    pub details: Vec<Line>,
+    /// The number of rounds in a row that have failed with the same commit.
+    pub failures: u32,
+}
+
+impl FollowReport {
+    /// The most lines of [`Self::details`].
+    pub const DETAILS: usize = 30;
+}
+
+/// The relation between a declaration and the branch that it follows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum FollowOutcome {
+    /// The cluster is as the newest commit declares.
+    InSync,
+    /// The cluster was changed by other means, and this round has undone that.
+    Healed,
+    /// The cluster was changed by other means, and stays so.
+    Drifted,
+    /// The repository cannot be fetched.
+    Unreachable,
+    /// The newest commit was refused, could not be built, or did not become healthy.
+    Failed,
+}
+
+impl FollowOutcome {
+    /// Returns the words for it.
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::InSync => "in sync",
+            Self::Healed => "healed",
+            Self::Drifted => "drifted",
+            Self::Unreachable => "unreachable",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// All followed branches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Follows {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The time by the leader's clock, in milliseconds since 1970 (UTC).
+    pub now: Timestamp,
+    /// The branches.
+    pub follows: Vec<FollowStatus>,
+}
+
+/// A step that a server's git endpoint takes for a followed branch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum RoundStep {
+    /// Makes the next round due, because a webhook was called.
+    Wake {
+        /// The hash of the secret in the webhook's URL.
+        hook: Revision,
+    },
+    /// Begins a round that is due, or renews the lease on it.
+    Claim {
+        /// The declaration.
+        declaration: Option<DeclarationName>,
+        /// The id of the turn.
+        turn: u64,
+    },
+    /// Ends a round.
+    Report {
+        /// The declaration.
+        declaration: Option<DeclarationName>,
+        /// The id of the turn.
+        turn: u64,
+        /// The outcome.
+        report: FollowReport,
+    },
+}
+
+/// The answer to a [`RoundStep`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RoundAnswer {
+    /// The branch, after a claim.
+    pub status: Option<FollowStatus>,
+    /// The value of the secret in [`Follow::credentials`], after a claim.
+    pub credentials: Option<SecretValue>,
+}

@@ -1,0 +1,131 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_spec::{Millis, Name, RepositoryName, StorePath, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{BranchName, CommitId, Role, SecretValue, SshKey};
+
+/// A git repository that the cluster keeps.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Repository {
+    /// The user whose push has created it: `user anna`.
+    pub creator: String,
+    /// The commit of each branch.
+    pub branches: BTreeMap<BranchName, CommitId>,
+    /// The packs with its objects, oldest first.
+    pub packs: Vec<StoredPack>,
+    /// The commits whose parents are missing, because they were pushed from shallow clones.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub shallow: BTreeSet<CommitId>,
+    /// The pushes in their order. The first one may change the repository.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queue: Vec<Turn>,
+}
+
+/// A pack of git objects, stored as a package.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredPack {
+    /// The package. It has the pack and its index.
+    pub path: StorePath,
+    /// The package's size in bytes.
+    pub bytes: u64,
+    /// The user whose quota it counts towards: `user anna`.
+    pub by: String,
+}
+
+/// A lease on a place in a queue. It ends unless it is renewed, so a server that dies holds up nobody for long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Turn {
+    /// A random number that its holder has chosen.
+    pub id: u64,
+    /// The end of the lease, in milliseconds since 1970 (UTC).
+    pub until: Timestamp,
+}
+
+impl Turn {
+    /// The length of a lease.
+    pub const LEASE: Millis = Millis::new(20_000);
+}
+
+/// A change of a repository. Repeating it does no harm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RepositoryChange {
+    /// The id of the push's turn.
+    pub turn: u64,
+    /// The change.
+    pub step: RepositoryStep,
+}
+
+/// A step of a push.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum RepositoryStep {
+    /// Takes the last place in the queue, and creates the repository if it does not exist.
+    Enter,
+    /// Renews the lease on the place.
+    Renew,
+    /// Leaves the queue. A repository without branches is removed with the last push.
+    Leave,
+    /// Adds objects.
+    Store {
+        /// The package with the pack.
+        path: StorePath,
+        /// Its size in bytes.
+        bytes: u64,
+        /// True if it has everything that is still needed, and so replaces all other packs.
+        replaces: bool,
+        /// The commits of the repository whose parents are missing.
+        shallow: BTreeSet<CommitId>,
+    },
+    /// Creates, moves or deletes a branch.
+    Move {
+        /// The branch.
+        branch: BranchName,
+        /// Its commit; none to delete it.
+        to: Option<CommitId>,
+    },
+}
+
+/// The repositories that a user may read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Repositories {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The repositories by name.
+    pub repositories: BTreeMap<RepositoryName, Repository>,
+}
+
+/// The proof of identity that someone has given to a server's git endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum GitCredential {
+    /// A user's public key.
+    SshKey(SshKey),
+    /// A user's token.
+    Token(SecretValue),
+}
+
+/// The user that a [`GitCredential`] belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GitUser {
+    /// The user's name.
+    pub name: Name,
+    /// The user's role.
+    pub role: Role,
+    /// The namespaces that the user may change; all if empty.
+    pub namespaces: BTreeSet<Name>,
+}
+
+impl GitUser {
+    /// The beginning of the bearer token with which a server acts for a user. The user's name follows.
+    pub const ACTING: &str = "acting-for.";
+}
+
+/// The secret from which the git endpoints of all servers derive their SSH host key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HostKeySeed {
+    /// The secret's value.
+    pub seed: SecretValue,
+}

@@ -1,0 +1,201 @@
+//! The way of a command through the state: its checks, the function that carries it out, and its records.
+
+use std::collections::BTreeSet;
+
+use icefield_api::StateVersion;
+use icefield_spec::{DeclarationName, Spec};
+
+use super::{
+    AccessRefusal, Applied, Author, Command, Effect, NAMED, Proposal, Refusal, SpecRefusal, State, TYPED, register,
+};
+
+impl State {
+    /// Applies the command that leads to `version`. Equal states and commands lead to equal states, and a refused
+    /// command changes nothing. Only the first command of a request is carried out; repetitions get the same outcome.
+    /// Commands that users have asked for are recorded in the audit log.
+    pub fn apply(&mut self, version: StateVersion, proposal: impl Into<Proposal>) -> Applied {
+        let Proposal { command, request, author } = proposal.into();
+        if let Some(first) = request.as_ref().and_then(|request| self.requests.outcome(request)) {
+            return first;
+        }
+        let (mut command, release) = match self.with_whole_spec(command) {
+            Ok(whole) => whole,
+            Err(refusal) => return Applied::Refused(refusal.into()),
+        };
+        let before = self.before();
+        let mut lasting = None;
+        // The spec must be complete before it is compared with the one in force.
+        if let Command::Apply { spec, .. } = &mut command {
+            if let Err(same) = self.adapt_names(spec) {
+                return Applied::Refused(Refusal::Worded(same.to_string()));
+            }
+            lasting = Some(self.scales.lasting(spec));
+            let everything = BTreeSet::new();
+            let namespaces = author.as_ref().map_or(&everything, |author| &author.namespaces);
+            let empty = Spec::empty(spec.cluster.clone());
+            let declared = std::mem::replace(&mut **spec, empty);
+            match self.complete(declared, namespaces, release.as_ref().map(|release| &release.declaration.name)) {
+                Ok(complete) => **spec = complete.into_spec(),
+                Err(missing) => return Applied::Refused(SpecRefusal::MissingSecrets(missing).into()),
+            }
+        }
+        let applied = self.carry_out_for(version, command, author.as_ref());
+        if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
+            if lasting != self.scales {
+                (self.scales, self.version) = (lasting, version);
+            }
+            self.keep_release(version, release, author.as_ref(), &applied);
+        }
+        self.keep_spec(version, before);
+        // A client makes a new plan after this outcome, and may then repeat its request.
+        if let Some(request) = request
+            && !matches!(applied, Applied::Outdated(_))
+        {
+            self.requests.remember(request, self.storable(applied.clone()));
+        }
+        applied
+    }
+
+    /// Returns an outcome as the state stores it: in the words of a refusal until all servers read it as data.
+    fn storable(&self, applied: Applied) -> Applied {
+        match applied {
+            Applied::Refused(refusal) if self.commands < TYPED => Applied::Refused(refusal.worded()),
+            applied => applied,
+        }
+    }
+
+    /// Refuses a command that changes something outside its author's namespaces.
+    ///
+    /// # Errors
+    /// The change, and the namespaces that the author may change.
+    pub fn check_author(&self, command: &Command, author: &Author) -> Result<(), AccessRefusal> {
+        match command {
+            // The fleet's spec comes without the declarations of teams, which it leaves alone.
+            Command::Apply { spec, .. } if !author.namespaces.is_empty() => {
+                self.with_part(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
+            }
+            Command::Declare { declaration, .. } => author.check_team(Some(declaration.name.team())),
+            Command::Repository { name, .. } => author.check_team(Some(&name.team)),
+            Command::Follow { request, .. } => {
+                author.check_team(request.declaration.as_ref().map(DeclarationName::team))
+            }
+            Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
+            Command::Job { job, .. } => self.check_job(job, author),
+            Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
+            _ => Ok(()),
+        }
+    }
+
+    fn carry_out_for(&mut self, version: StateVersion, command: Command, author: Option<&Author>) -> Applied {
+        let Some(author) = author else { return self.carry_out(version, command) };
+        let allowed = match &command {
+            // By now it has the whole spec.
+            Command::Apply { spec, .. } => self.check_namespaces(spec, author),
+            other => self.check_author(other, author),
+        };
+        if let Err(refusal) = allowed {
+            return Applied::Refused(refusal.into());
+        }
+        let is_spec = matches!(command, Command::Apply { .. });
+        let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
+        let last = self.last_event;
+        let applied = self.carry_out(version, command);
+        if let Applied::Done(_) = applied {
+            self.sign_events(last, &author.who);
+            if let Some(service) = scaled {
+                self.scales.sign(&service, &author.who);
+            }
+            if let Some(entry) = self.history.back_mut().filter(|entry| entry.version == version) {
+                entry.by = Some(author.who.clone());
+            }
+            let revision = self.history.back().filter(|_| is_spec).map(|entry| entry.revision);
+            self.audit.add(author.clone().facts(revision, "done".into()));
+        }
+        applied
+    }
+
+    fn carry_out(&mut self, version: StateVersion, command: Command) -> Applied {
+        let is_spec = matches!(command, Command::Apply { .. });
+        let (steered, base) = match &command {
+            Command::Rollout { service, .. } | Command::Steer { service, .. } => (Some(service.clone()), None),
+            Command::Base { base, .. } => (None, Some(base.clone())),
+            _ => (None, None),
+        };
+        let effect = match command {
+            Command::Apply { at, spec, expect } => match self.outdated(at, &spec, expect) {
+                Some(outdated) => return Applied::Outdated(outdated),
+                None => self.apply_spec(version, at, spec),
+            },
+            // `apply` has made an apply of the whole spec of it.
+            Command::Declare { .. } => Ok(Effect::Nothing),
+            Command::Repository { at, name, by, change } => {
+                self.change_repository(at, name, &by, change).map_err(Into::into)
+            }
+            Command::Follow { at, user, request } => self.set_follow(at, user, request).map_err(Into::into),
+            Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
+            Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
+            Command::Register { at, node, address, api, capacity, drivers, plan_schema, started } => {
+                let facts = register::NodeFacts { address, api, capacity, drivers, plan_schema, started };
+                Ok(self.register(at, node, facts))
+            }
+            Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),
+            Command::Node { at, node, action } => self.node(at, &node, action),
+            Command::Rollout { at, service, to, seen, step } => {
+                self.check_rollout_basis(&service, seen).and_then(|()| self.rollout(version, at, &service, to, step))
+            }
+            Command::Steer { at, service, action } => self.steer(version, at, &service, action),
+            Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
+            Command::Base { at, base, to, seen, step } => {
+                self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
+            }
+            Command::System { at, node, entry } => Ok(self.system(at, &node, entry)),
+            Command::Job { at, job, step } => self.job(version, at, &job, step),
+            Command::Rebalance { at, step } => self.rebalance(at, step),
+            Command::Release { at, replica, node, reason } => self.release_holder(at, &replica, &node, &reason),
+            Command::Note { at, notes } => Ok(self.note(at, notes)),
+            Command::Trust { at, step } => self.trust_step(at, step),
+            Command::Secret { at, step } => self.secret_step(version, at, step),
+            Command::Upgrade { commands } => Ok(self.upgrade(commands)),
+            Command::Trouble { at, trouble, step } => Ok(self.trouble(at, trouble, step)),
+            Command::Volume { at, step } => self.volume_step(version, at, step),
+            Command::Audit { facts } => {
+                self.audit.add(facts);
+                Ok(Effect::Noted)
+            }
+        };
+        match effect {
+            Err(refusal) => return Applied::Refused(refusal),
+            // The answer to an apply of the spec in force names the version that put it in force.
+            Ok(Effect::Nothing) if is_spec => {
+                return Applied::Unchanged(self.history.back().map_or(self.version, |entry| entry.version));
+            }
+            Ok(Effect::Nothing) => return Applied::Unchanged(self.version),
+            Ok(Effect::Noted) => {}
+            Ok(Effect::Basis) => {
+                self.basis = version;
+                if let Some(record) = steered.and_then(|service| self.services.get_mut(&service)) {
+                    record.basis = version;
+                }
+                if let Some(record) = base.and_then(|base| self.bases.get_mut(&base)) {
+                    record.basis = version;
+                }
+            }
+        }
+        self.version = version;
+        Applied::Done(version)
+    }
+
+    /// Records that all servers read the commands of this version.
+    fn upgrade(&mut self, commands: u32) -> Effect {
+        if commands <= self.commands {
+            return Effect::Nothing;
+        }
+        let gets_namespaces = !self.is_named() && commands >= NAMED;
+        self.commands = commands;
+        if !gets_namespaces {
+            return Effect::Noted;
+        }
+        self.add_namespaces();
+        Effect::Basis
+    }
+}

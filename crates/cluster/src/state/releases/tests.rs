@@ -1,0 +1,95 @@
+use icefield_api::{Releases, SCHEMA};
+use icefield_spec::Quota;
+
+use super::*;
+use crate::state::Proposal;
+use crate::state::sample::{Sample, name, service, spec, time};
+
+fn fleet(version: &str) -> Spec {
+    let mut fleet = spec(&["n1"], &[("dns", version, 1)]);
+    fleet.namespaces.extend(["shop", "shop-eu"].map(|team| (name(team), Quota::default())));
+    fleet
+}
+
+fn cluster() -> Sample {
+    let mut sample = Sample::with(&["n1"], &fleet("a"));
+    sample.done(Command::Upgrade { commands: SIDE_BY_SIDE });
+    sample
+}
+
+/// Returns the command that gives a declaration one service, `web`.
+fn declare(declaration: &str, version: &str, withdraws: bool) -> Command {
+    let declaration = Declaration { withdraws, ..Declaration::new(declaration.parse().unwrap()) };
+    let namespace = declaration.name.namespace().unwrap();
+    let mut part = spec(&[], &[]);
+    let web = icefield_spec::Service { namespace: Some(namespace.clone()), ..service(version, 1) };
+    part.services.insert(name(&format!("{namespace}/web")), web);
+    Command::Declare { at: time(5), declaration, spec: Arc::new(part), expect: None }
+}
+
+fn services(sample: &Sample) -> Vec<&str> {
+    sample.state.spec.as_ref().unwrap().services.keys().map(|name| name.as_str()).collect()
+}
+
+#[test]
+fn a_declaration_and_the_fleet_leave_each_other_alone() {
+    let mut sample = cluster();
+    let first = sample.state.history.back().unwrap().version;
+    sample.done(declare("shop", "a", false));
+    sample.done(Command::Scale { at: time(6), service: name("shop/web"), replicas: Some(3) });
+    for round in 0..150 {
+        sample.done(declare("shop@staging", &round.to_string(), false));
+    }
+    sample.apply(&fleet("b"));
+    assert_eq!(services(&sample), ["dns", "shop-staging/web", "shop/web"]);
+    assert_eq!(sample.state.spec.as_ref().unwrap().services["shop/web"].replicas, 3);
+    assert_eq!(*sample.state.spec_of(first).unwrap(), fleet("a"), "a busy team does not push out the fleet's history");
+    assert_eq!(sample.state.releases.of(&"shop@staging".parse().unwrap()).len(), RELEASES);
+
+    let (declaration, nothing) = (Declaration::new("shop@staging".parse().unwrap()), Arc::new(spec(&[], &[])));
+    sample.done(Command::Declare { at: time(7), declaration, spec: nothing, expect: None });
+    assert_eq!(services(&sample), ["dns", "shop/web"]);
+    assert!(sample.state.releases.names().eq([&"shop".parse().unwrap()]));
+}
+
+#[test]
+fn rollbacks_go_further_back_and_skip_what_has_failed() {
+    let mut sample = cluster();
+    for (version, withdraws) in [("a", false), ("b", false), ("c", false)] {
+        sample.done(declare("shop", version, withdraws));
+    }
+    for failure in 0..20 {
+        sample.done(declare("shop", &format!("bad{failure}"), false));
+        sample.done(declare("shop", "c", true));
+    }
+    let previous = |sample: &Sample| {
+        let releases =
+            Releases { schema: SCHEMA, releases: sample.state.releases.of(&"shop".parse().unwrap()).to_vec() };
+        releases.previous().map(|release| release.spec.services["shop/web"].revision())
+    };
+    assert_eq!(previous(&sample), Some(service("b", 1).revision()));
+    sample.done(declare("shop", "b", true));
+    assert_eq!(previous(&sample), Some(service("a", 1).revision()));
+    sample.done(declare("shop", "a", true));
+    assert_eq!(previous(&sample), None);
+}
+
+#[test]
+fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
+    let mut sample = cluster();
+    for (declaration, is_allowed) in [("shop@staging", true), ("shop@eu", false), ("shop@eu-x", false), ("bank", false)]
+    {
+        let wanted = declaration.parse::<DeclarationName>().unwrap().namespace().unwrap();
+        let namespaces = sample.state.with_environments([name("shop")].into(), Some(&wanted));
+        let (who, from, operation, subject) = ("user sam".into(), String::new(), String::new(), String::new());
+        let author = Some(Author { at: time(5), who, from, operation, subject, namespaces });
+        let version = sample.state.version.next();
+        let applied =
+            sample.state.apply(version, Proposal { command: declare(declaration, "a", false), request: None, author });
+        assert_eq!(matches!(applied, Applied::Done(_)), is_allowed, "{declaration}: {applied:?}");
+    }
+    assert_eq!(
+        sample.state.with_environments([name("shop")].into(), None),
+        [name("shop"), name("shop-staging")].into()
+    );
+}

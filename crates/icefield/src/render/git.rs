@@ -1,0 +1,64 @@
+use std::collections::BTreeMap;
+
+use icefield_api::{FollowOutcome, FollowStatus, Repository};
+use icefield_spec::{DeclarationName, RepositoryName, ServiceName};
+
+use crate::paint::style;
+use crate::render::{Table, size, time};
+
+/// Returns a line for each declaration of a team.
+pub(crate) fn declarations(declared_by: &BTreeMap<ServiceName, DeclarationName>) -> String {
+    let mut parts: BTreeMap<&DeclarationName, Vec<&str>> = BTreeMap::new();
+    for (service, owner) in declared_by {
+        parts.entry(owner).or_default().push(service.as_str());
+    }
+    if parts.is_empty() {
+        return "There is only the fleet's declaration.\n".into();
+    }
+    let mut table = Table::new(["DECLARATION", "SERVICES"]);
+    parts.into_iter().for_each(|(name, services)| table.row([name.to_string(), services.join(", ")]));
+    table.render()
+}
+
+/// Returns a line for each branch of the repositories.
+pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) -> String {
+    if repositories.is_empty() {
+        return "There is no repository yet; the first push creates one.\n".into();
+    }
+    let mut table = Table::new(["REPOSITORY", "BRANCH", "COMMIT", "SIZE", "CREATED BY"]);
+    for (name, repository) in repositories {
+        let mut facts = [size(repository.packs.iter().map(|pack| pack.bytes).sum()), repository.creator.clone()];
+        for (branch, commit) in &repository.branches {
+            let [size, creator] = std::mem::take(&mut facts);
+            table.row([name.to_string(), branch.to_string(), commit.short().into(), size, creator]);
+        }
+    }
+    table.render()
+}
+
+/// Returns a line for each followed branch, and below them what is wrong with each.
+pub(crate) fn follows(follows: &[FollowStatus]) -> String {
+    let mut table = Table::new(["DECLARATION", "FOLLOWS", "BRANCH", "IN FORCE", "STATE", "CHECKED"]);
+    let mut details = String::new();
+    for FollowStatus { declaration, follow, report, .. } in follows {
+        let name = declaration.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
+        let (mut applied, mut state, mut checked) = (String::new(), "waiting".to_owned(), String::new());
+        if let Some(report) = report {
+            applied.extend(report.applied.as_ref().map(|commit| commit.short()));
+            let words = style(report.outcome.words());
+            state = match report.outcome {
+                FollowOutcome::InSync | FollowOutcome::Healed => words.green(),
+                FollowOutcome::Drifted => words.yellow(),
+                FollowOutcome::Unreachable | FollowOutcome::Failed => words.red(),
+            }
+            .to_string();
+            checked = time(report.at, "%Y-%m-%d %H:%M:%S");
+            if !report.details.is_empty() {
+                details += &format!("\n{name}:\n");
+                details.extend(report.details.iter().map(|line| format!("  {}\n", line.as_str())));
+            }
+        }
+        table.row([name, follow.url.to_string(), follow.branch.to_string(), applied, state, checked]);
+    }
+    table.render() + &details
+}

@@ -1,0 +1,99 @@
+//! The request that `apply` and `plan` make of their options.
+
+use clap::Args;
+use icefield_api::operations::GetReleases;
+use icefield_api::{ApplyRequest, Declaration, StateVersion};
+use icefield_client::Client;
+use icefield_lang::TeamContext;
+use icefield_spec::{DeclarationName, ServiceName, Spec};
+
+use crate::args::{ClusterArgs, DeclarationArgs, SourceArgs};
+use crate::builders::BuildersArgs;
+use crate::building::{BuildArguments, build_services};
+use crate::command_error::CommandError;
+use crate::connect;
+use crate::selection::Selection;
+use crate::source::{Source, variables};
+
+/// The options that say what is to be in force.
+#[derive(Debug, Args)]
+pub(crate) struct WantedArgs {
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
+    #[command(flatten)]
+    pub(crate) part: DeclarationArgs,
+    /// Use the spec of this earlier version (see `icefield history`) instead of a file's. Secrets keep their present values
+    #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
+    pub(crate) version: Option<StateVersion>,
+    /// Change only this service or job to what the file declares, and leave everything else as it is; may be given several times
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "declaration"])]
+    pub(crate) only: Vec<ServiceName>,
+    /// Take over the services and jobs that another declaration has under the same names. They go on running
+    #[arg(long)]
+    take_over: bool,
+}
+
+impl WantedArgs {
+    /// Evaluates and builds the file, or fetches the earlier version. With `--only`, it also returns the selection.
+    pub(crate) fn request(
+        &self,
+        cluster: &ClusterArgs,
+        (build, builders): (&BuildArguments, &BuildersArgs),
+    ) -> Result<(ApplyRequest, Option<Selection>), CommandError> {
+        let name = self.part.declaration.as_ref();
+        let mut declaration = name.cloned().map(Declaration::new);
+        let mut selection = None;
+        let spec = if let Some(version) = self.version {
+            let client = connect::require(cluster)?;
+            connect::runtime()?.block_on(past_spec(&client, declaration.as_mut(), version))?
+        } else if !self.only.is_empty() {
+            selection.insert(Selection::load(cluster, &self.source, &self.only, (build, builders))?).spec.clone()
+        } else {
+            let mut source = Source::find(&self.source)?;
+            if let Some(declaration) = &mut declaration {
+                let in_force = connect::runtime()?.block_on(in_force(&connect::require(cluster)?))?;
+                source = source.of_team(Some(team_context(&declaration.name, in_force)?));
+                declaration.variables = variables(&self.source.define)?;
+            }
+            let mut spec = source.load()?.spec;
+            build_services(&mut spec, source.folder(), &build.on(builders, cluster)?)?;
+            if name.is_some() { spec.into_workloads() } else { spec }
+        };
+        Ok((
+            ApplyRequest { declaration, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) },
+            selection,
+        ))
+    }
+}
+
+/// Fetches the spec in force, which a team's declaration needs around it.
+pub(crate) async fn in_force(client: &Client) -> Result<Spec, CommandError> {
+    client.spec().await?.ok_or_else(|| {
+        CommandError::new("the cluster has no machines yet")
+            .hint("an operator declares them first, with `icefield apply FILE`")
+    })
+}
+
+/// Returns the surroundings of the file of the declaration `name`.
+pub(crate) fn team_context(name: &DeclarationName, in_force: Spec) -> Result<TeamContext, CommandError> {
+    let namespace =
+        name.namespace().map_err(|error| CommandError::caused_by(format!("{name} can have no namespace"), &error))?;
+    Ok(TeamContext { declaration: name.clone(), namespace, in_force })
+}
+
+/// Fetches the spec that was put in force at `version`. `declaration` gets the commit and the variables that it had.
+async fn past_spec(
+    client: &Client,
+    declaration: Option<&mut Declaration>,
+    version: StateVersion,
+) -> Result<Spec, CommandError> {
+    let Some(declaration) = declaration else { return Ok(client.past_spec(version).await?) };
+    let releases = client.call(GetReleases, [&declaration.name], &()).await?.releases;
+    let release = releases.into_iter().find(|release| release.entry.version == version).ok_or_else(|| {
+        let name = &declaration.name;
+        CommandError::new(format!("version {version} of {name} is not kept"))
+            .hint(format!("`icefield history -d {name}` lists those that are"))
+    })?;
+    (declaration.commit, declaration.variables) = (release.commit, release.variables);
+    Ok(Spec::clone(&release.spec))
+}

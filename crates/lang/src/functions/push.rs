@@ -1,0 +1,81 @@
+use icefield_spec::{AttributePath, PushPolicy};
+
+use super::container::published;
+use super::module::nix_module;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call_site::Location;
+use crate::docs::{FunctionDoc, optional};
+use crate::report::Report;
+
+pub(crate) static PUSH: Function = Function {
+    doc: FunctionDoc {
+        name: "push",
+        summary: "Sets the rules for `git push` and for followed branches: quotas, the limits of builds, and the virtual \
+                  machines of flakes.",
+        parameters: &[
+            optional("repositories", "5", "20", "The most repositories that one user may create."),
+            optional("storage", "\"200MiB\"", "\"1GiB\"", "The most space for one user's pushes."),
+            optional("declarations", "10", "50", "The most declarations of one team. Each branch has one."),
+            optional("build_time", "\"10m\"", "\"30m\"", "The longest time for the build of a branch."),
+            optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The most memory of a build."),
+            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The most disk space for the builds of a repository."),
+            optional("build_processes", "256", "1024", "The most processes and threads of a build."),
+            optional(
+                "customise",
+                "nix_text(\"vm\", \"{ }\")",
+                "None",
+                "A NixOS module that is added to every pushed virtual machine.",
+            ),
+            optional(
+                "reserved",
+                "[\"networking.firewall\"]",
+                "…",
+                "The NixOS options that a pushed flake may not set; by default those for boot loaders, file systems and interfaces.",
+            ),
+            optional("vm_cpu", "2", "1", "The CPU of a flake's machine."),
+            optional("vm_memory", "\"1GiB\"", "\"512MiB\"", "The memory of a flake's machine."),
+            optional("vm_disk", "\"10GiB\"", "None", "The size of a volume \"data\" for a flake's machine."),
+            optional(
+                "vm_ports",
+                "{\"ssh\": 22}",
+                "{\"http\": 80, \"ssh\": 22}",
+                "The ports of a flake's machine that can be reached from outside.",
+            ),
+        ],
+        example: "push(storage = \"200MiB\", build_time = \"10m\")",
+    },
+    call: |call| {
+        let usual = PushPolicy::default();
+        let number = |arg: &Arg<'_, '_>| arg.whole(0, 1_000_000);
+        let policy = PushPolicy {
+            repositories: call.field_or("repositories", usual.repositories, number),
+            storage: call.field_or("storage", usual.storage, |arg| arg.bytes()),
+            declarations: call.field_or("declarations", usual.declarations, number),
+            build_time: call.field_or("build_time", usual.build_time, |arg| arg.millis()),
+            build_memory: call.field_or("build_memory", usual.build_memory, |arg| arg.bytes()),
+            build_disk: call.field_or("build_disk", usual.build_disk, |arg| arg.bytes()),
+            build_processes: call.field_or("build_processes", usual.build_processes, number),
+            customise: call.field("customise", nix_module),
+            reserved: call.field_or("reserved", usual.reserved, |arg| arg.items(option)),
+            vm_cpu: call.field_or("vm_cpu", usual.vm_cpu, |arg| arg.cpu()),
+            vm_memory: call.field_or("vm_memory", usual.vm_memory, |arg| arg.bytes()),
+            vm_disk: call.field("vm_disk", |arg| arg.bytes()),
+            vm_ports: call.field_or("vm_ports", usual.vm_ports, published),
+        };
+        if call.session.declarations.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {
+            let report = Report::new(Location::callee(&call.site), "push() was called already");
+            call.session.report(report.help("put all of it into one call".to_owned()));
+        }
+        Outcome::Nothing
+    },
+};
+
+/// Reads the name of a NixOS option.
+fn option(arg: &Arg<'_, '_>) -> Option<String> {
+    let text = arg.text()?;
+    match text.parse::<AttributePath>() {
+        Ok(_) => Some(text),
+        Err(error) => arg.refuse(format!("{text:?} is not the name of an option: {error}"), None),
+    }
+}

@@ -1,0 +1,41 @@
+use icefield_spec::{DeclarationName, Name, Spec};
+use serde::{Deserialize, Serialize};
+
+/// The surroundings of a team's file, which declares only a part of a cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TeamContext {
+    /// The declaration that the file is.
+    pub declaration: DeclarationName,
+    /// The namespace of everything in the file.
+    pub namespace: Name,
+    /// The spec in force. The file's references and rules are checked against it.
+    pub in_force: Spec,
+}
+
+impl TeamContext {
+    /// Returns the spec in force with the services, jobs and log sinks of `file` in the place of the declaration.
+    pub(crate) fn whole(&self, file: &Spec) -> Spec {
+        self.in_force.clone().with_part(Some(&self.declaration), file.clone().into_workloads())
+    }
+
+    /// Returns the services, jobs and log sinks of `file` with the fleet's machines, which they must be built for.
+    pub(crate) fn own(&self, file: Spec) -> Spec {
+        let Spec { cluster, nodes, pools, .. } = &self.in_force;
+        Spec { cluster: cluster.clone(), nodes: nodes.clone(), pools: pools.clone(), ..file.into_workloads() }
+    }
+}
+
+/// Returns a note about the declarations in a team's file that only the fleet's may have. They are no mistake: with them, the
+/// same file runs under `icefield dev`.
+pub(crate) fn left_out(file: &Spec) -> Option<String> {
+    let kinds = [
+        ("node()", !file.nodes.is_empty()),
+        ("pool()", !file.pools.is_empty()),
+        ("base()", !file.bases.is_empty()),
+        ("namespace()", !file.namespaces.is_empty()),
+        ("placement()", file.policy != Default::default()),
+        ("push()", file.push.is_some()),
+    ];
+    let kinds: Vec<&str> = kinds.into_iter().filter_map(|(kind, is_there)| is_there.then_some(kind)).collect();
+    (!kinds.is_empty()).then(|| format!("left out, because the fleet declares them: {}", kinds.join(", ")))
+}

@@ -1,0 +1,102 @@
+//! The way of closures out of a store that a stranger controls.
+//!
+//! Whoever controls a store can put anything under the path of, say, glibc. If that path were signed and cached, it would reach
+//! everybody who builds on glibc. So only content-addressed paths are taken over: their names are the hashes of their contents,
+//! which the receiving Nix checks.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use icefield_spec::StorePath;
+use serde::Deserialize;
+
+use crate::call::Call;
+use crate::{Nix, NixError};
+
+/// The largest narinfo that is read, in bytes.
+const LARGEST_INFO: u64 = 1 << 20;
+
+impl Nix {
+    /// Rewrites the closures of `paths` into content-addressed ones, and copies those into the folder `to` as a binary cache.
+    /// Returns the new path for each.
+    ///
+    /// # Errors
+    /// Nix fails.
+    pub fn export(&self, paths: &[StorePath], to: &Path) -> Result<BTreeMap<StorePath, StorePath>, NixError> {
+        #[derive(Deserialize)]
+        struct Answer {
+            rewrites: BTreeMap<StorePath, StorePath>,
+        }
+        let what = "naming what was built by its contents";
+        let mut command = self.command(["store", "make-content-addressed", "--json"]);
+        command.args(paths.iter().map(StorePath::as_str));
+        let answer = Call::new(command, what).run()?;
+        let unreadable = |_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() };
+        let Answer { rewrites } = serde_json::from_str(&answer).map_err(unreadable)?;
+        self.copy_to(&rewrites.values().cloned().collect::<Vec<_>>(), &self.cache_url(to))?;
+        Ok(rewrites)
+    }
+
+    /// Copies the closures of `paths` from the folder that [`Self::export`] has written into this store. The store should be
+    /// empty: Nix asks for no proof of paths that it has already. Nobody may change the folder meanwhile.
+    ///
+    /// # Errors
+    /// A path is missing, is not content-addressed, or has other contents than its name stands for.
+    pub fn import(&self, paths: &[StorePath], from: &Path) -> Result<(), NixError> {
+        check_cache(from).map_err(NixError::file("read", from))?;
+        let mut command = self.command(["copy", "--from", &self.cache_url(from)]);
+        command.args([
+            "--option",
+            "require-sigs",
+            "true",
+            "--option",
+            "trusted-public-keys",
+            "",
+            "--option",
+            "secret-key-files",
+            "",
+        ]);
+        command.args(paths.iter().map(StorePath::as_str));
+        Call::new(command, "checking what was built").run().map(drop)
+    }
+
+    fn cache_url(&self, folder: &Path) -> String {
+        format!("file://{}?compression=none&store={}", folder.display(), self.config().store_folder())
+    }
+}
+
+/// Refuses a cache that would make Nix read anything but the plain files in it, or unpack them.
+fn check_cache(folder: &Path) -> std::io::Result<()> {
+    let refused =
+        |path: &Path| std::io::Error::other(format!("{} does not belong into a binary cache", path.display()));
+    let is_nar = |url: &str| {
+        let hash = url.strip_prefix("nar/").and_then(|file| file.strip_suffix(".nar"));
+        hash.is_some_and(|hash| hash.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    };
+    let mut folders = vec![folder.to_owned()];
+    while let Some(next) = folders.pop() {
+        if !fs::symlink_metadata(&next)?.is_dir() {
+            return Err(refused(&next));
+        }
+        for entry in fs::read_dir(&next)? {
+            let (found, path) = entry.and_then(|entry| Ok((entry.metadata()?, entry.path())))?;
+            if found.is_dir() && next == folder {
+                folders.push(path);
+            } else if !found.is_file() || (next == folder && found.len() > LARGEST_INFO) {
+                return Err(refused(&path));
+            } else if path.extension().is_some_and(|ending| ending == "narinfo") {
+                let text = fs::read_to_string(&path)?;
+                let values =
+                    |key: &'static str| text.lines().filter_map(move |line| line.strip_prefix(key)).collect::<Vec<_>>();
+                if !matches!(values("URL: ")[..], [url] if is_nar(url) && text.matches("URL:").count() == 1)
+                    || values("Compression: ") != ["none"]
+                    || text.matches("Compression:").count() != 1
+                {
+                    return Err(refused(&path));
+                }
+            }
+        }
+    }
+    Ok(())
+}

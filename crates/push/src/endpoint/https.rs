@@ -1,0 +1,168 @@
+//! Git's protocol over HTTP, as `gitprotocol-http(5)` describes it, and the webhooks of followed branches.
+
+use std::convert::Infallible;
+use std::io;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use data_encoding::BASE64;
+use futures_util::future::BoxFuture;
+use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, WWW_AUTHENTICATE};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use icefield_api::operations::StepRound;
+use icefield_api::{GitCredential, RoundStep};
+use icefield_cache::LARGEST_PACKAGE;
+use icefield_client::ClientError;
+use icefield_listen::{Answers, ConnectionSlot, Host, Limits, NewClient, Security};
+use icefield_spec::Revision;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::process::ChildStdin;
+
+use super::Endpoint;
+use crate::{GitPhase, GitRequest, GitService, Task};
+
+type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
+
+/// The longest pause of a client that sends a body or reads an answer.
+const PAUSE: Duration = Duration::from_secs(60);
+
+const LIMITS: Limits = Limits {
+    connections: 2_048,
+    authentication_timeout: Duration::from_secs(20),
+    head_timeout: Duration::from_secs(20),
+    head_bytes: 16 << 10,
+    headers: 64,
+    buffer: 128 << 10,
+    write_timeout: PAUSE,
+    http2: None,
+};
+
+/// Serves HTTP for as long as the future is awaited.
+pub async fn serve_https(endpoint: Arc<Endpoint>, listener: TcpListener, security: Security) {
+    icefield_listen::serve(listener, security, LIMITS, Arc::new(GitHost(endpoint)), std::future::pending()).await;
+}
+
+struct GitHost(Arc<Endpoint>);
+
+impl Host for GitHost {
+    type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+    fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
+        let endpoint = Arc::clone(&self.0);
+        Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<Answer, Infallible>> {
+            let (endpoint, slot) = (Arc::clone(&endpoint), Arc::clone(&slot));
+            Box::pin(async move { Ok(answer(&endpoint, &slot, request).await) })
+        }))
+    }
+}
+
+async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> Answer {
+    let (head, body) = request.into_parts();
+    let hook = head
+        .uri
+        .path()
+        .strip_prefix("/hooks/")
+        .filter(|secret| GitService::named(secret).is_none() && !secret.contains('/'));
+    if let (Some(secret), &Method::POST) = (hook, &head.method) {
+        // The body says what has changed, which the next fetch finds out anyway.
+        pass_body(body, None, 32 << 20).await;
+        return match endpoint.client.call(StepRound, [], &RoundStep::Wake { hook: Revision::of(secret) }).await {
+            Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
+            Err(ClientError::Refused(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
+            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
+        };
+    }
+    let Some(request) = git_request(&head) else {
+        return text(StatusCode::NOT_FOUND, "this is for `git push` and `git fetch` of /NAMESPACE or /NAMESPACE/NAME");
+    };
+    let identified = match token(&head.headers) {
+        Some(token) => endpoint.identify(GitCredential::Token(token.into())).await,
+        None => Ok(None),
+    };
+    let visitor = match identified {
+        Ok(Some(visitor)) => visitor,
+        Ok(None) => {
+            let mut answer = text(StatusCode::UNAUTHORIZED, "the password is your token of this cluster");
+            answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
+            return answer;
+        }
+        Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
+    };
+    // If all places are taken, the connection keeps that of a stranger, and ends soon.
+    let _ = slot.authenticate(Some(visitor.name().as_ref().map_or("", |name| name.as_str())));
+    let part = if request.phase == GitPhase::Advertise { "advertisement" } else { "result" };
+    let kind = format!("application/x-{}-{part}", request.service.name());
+    let mut session =
+        match endpoint.start(&visitor, Task::Git(request), [Stdio::piped(), Stdio::piped(), Stdio::null()]) {
+            Ok(session) => session,
+            Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, &error.to_string()),
+        };
+    let (input, output) = (session.child.stdin.take(), session.child.stdout.take());
+    let received = tokio::spawn(pass_body(body, input, 2 * LARGEST_PACKAGE as usize));
+    tokio::spawn(session.wait());
+    // The answer ends only after the request, because git shows no verdict if its upload is cut off.
+    let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
+        let mut buffer = BytesMut::with_capacity(64 << 10);
+        if output.as_mut()?.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {
+            return Some((Ok(Frame::data(buffer.freeze())), (output, received)));
+        }
+        drop(received.await);
+        None
+    });
+    let answer = Response::builder().header(CONTENT_TYPE, kind).header(CACHE_CONTROL, "no-cache");
+    answer.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
+}
+
+/// Passes at most `largest` bytes of a body to a session. Those that it no longer reads are dropped.
+async fn pass_body(body: Incoming, mut input: Option<ChildStdin>, largest: usize) {
+    let mut body = Limited::new(body, largest);
+    while let Ok(Some(Ok(frame))) = tokio::time::timeout(PAUSE, body.frame()).await {
+        if let (Some(data), Some(pipe)) = (frame.data_ref(), &mut input) {
+            drop(pipe.write_all(data).await);
+        }
+    }
+}
+
+fn git_request(head: &http::request::Parts) -> Option<GitRequest> {
+    let header = |name| head.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
+    let (path, service, phase) = match head.method {
+        Method::GET => (
+            head.uri.path().strip_suffix("/info/refs")?,
+            head.uri.query()?.strip_prefix("service=")?,
+            GitPhase::Advertise,
+        ),
+        Method::POST => {
+            let (path, service) = head.uri.path().rsplit_once('/')?;
+            // A page in a browser cannot send this type to another site without asking it first.
+            (header(CONTENT_TYPE.as_str()) == format!("application/x-{service}-request")).then_some(())?;
+            (path, service, GitPhase::Answer { gzip: header(CONTENT_ENCODING.as_str()).ends_with("gzip") })
+        }
+        _ => return None,
+    };
+    let version_2 = header("git-protocol").contains("version=2");
+    Some(GitRequest { service: GitService::named(service)?, path: path.to_owned(), phase, version_2 })
+}
+
+/// Returns the token of a request: the password, or a bearer token.
+fn token(headers: &HeaderMap) -> Option<Vec<u8>> {
+    match headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')? {
+        ("Bearer", token) => Some(token.into()),
+        ("Basic", login) => {
+            Some(String::from_utf8(BASE64.decode(login.as_bytes()).ok()?).ok()?.split_once(':')?.1.into())
+        }
+        _ => None,
+    }
+}
+
+fn text(status: StatusCode, text: &str) -> Answer {
+    let mut answer = Response::new(Full::from(format!("{text}\n")).map_err(|never| match never {}).boxed_unsync());
+    *answer.status_mut() = status;
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    answer
+}

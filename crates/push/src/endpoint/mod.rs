@@ -1,0 +1,197 @@
+//! The ways in. Each finds out who has connected, starts a session, and passes bytes between the two.
+
+mod https;
+mod rounds;
+mod socket;
+mod ssh;
+
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsString;
+use std::hash::Hash;
+use std::io;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use icefield_api::operations::IdentifyGitUser;
+use icefield_api::{ErrorCode, GitCredential, GitUser, SshKey};
+use icefield_client::{Client, ClientError};
+use icefield_pki::LocalToken;
+use icefield_spec::Name;
+use tokio::process::{Child, Command};
+
+pub use self::https::serve_https;
+pub use self::rounds::serve_rounds;
+pub use self::socket::{ask_socket, serve_socket};
+pub use self::ssh::{HostKey, serve_ssh};
+use crate::folders::remove_tree;
+use crate::{Folders, Task, Ticket, random_hex};
+
+/// The most sessions at once, and the most of one user.
+const SESSIONS: usize = 128;
+const SESSIONS_OF_USER: usize = 16;
+
+/// The credentials of the only user of a cluster without TLS.
+#[derive(Debug, Clone)]
+pub struct Developer {
+    /// The keys for SSH.
+    pub keys: BTreeSet<SshKey>,
+    /// The cluster's token, for HTTP.
+    pub token: LocalToken,
+}
+
+/// Someone who has proven an identity: a user, or else the [`Developer`].
+#[derive(Debug, Clone)]
+struct Visitor(Option<GitUser>);
+
+impl Visitor {
+    fn name(&self) -> Option<Name> {
+        self.0.as_ref().map(|user| user.name.clone())
+    }
+}
+
+/// The git endpoint of a server.
+#[derive(Debug)]
+pub struct Endpoint {
+    /// A client with the server's identity.
+    client: Client,
+    developer: Option<Developer>,
+    /// The command that runs a session, without its last argument: the session's folder.
+    command: Vec<OsString>,
+    folders: Folders,
+    sessions: Shares<Option<Name>>,
+    /// Keeps a second endpoint out of the folders.
+    _lock: std::fs::File,
+}
+
+impl Endpoint {
+    /// Creates an endpoint, and removes what sessions of an earlier one have left. Its futures must run on the main thread,
+    /// because sessions end with the thread that has started them.
+    ///
+    /// # Errors
+    /// Another endpoint uses the folders.
+    pub fn new(
+        client: Client,
+        developer: Option<Developer>,
+        command: Vec<OsString>,
+        folders: Folders,
+    ) -> io::Result<Arc<Self>> {
+        let lock = std::fs::File::open(folders.sessions())?;
+        lock.try_lock().map_err(|_| io::Error::other("another git endpoint uses this folder"))?;
+        std::fs::read_dir(folders.sessions())?.flatten().for_each(|entry| remove_tree(&entry.path()));
+        let of_user = if developer.is_some() { SESSIONS } else { SESSIONS_OF_USER };
+        Ok(Arc::new(Self {
+            client,
+            developer,
+            command,
+            folders,
+            sessions: Shares::new(SESSIONS, of_user),
+            _lock: lock,
+        }))
+    }
+
+    /// Returns true if no session is running.
+    pub fn is_idle(&self) -> bool {
+        self.sessions.taken().is_empty()
+    }
+
+    /// Returns the owner of a key or a token; `None` if the cluster does not know it.
+    async fn identify(&self, credential: GitCredential) -> Result<Option<Visitor>, ClientError> {
+        if let Some(developer) = &self.developer {
+            let is_own = match &credential {
+                GitCredential::SshKey(key) => developer.keys.contains(key),
+                GitCredential::Token(text) => text
+                    .text()
+                    .and_then(|text| text.parse().ok())
+                    .is_some_and(|token: LocalToken| token == developer.token),
+            };
+            return Ok(is_own.then_some(Visitor(None)));
+        }
+        match self.client.call(IdentifyGitUser, [], &credential).await {
+            Ok(user) => Ok(Some(Visitor(Some(user)))),
+            Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Starts a session with these standard input, output and error.
+    fn start(&self, visitor: &Visitor, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
+        let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
+        let share = self.sessions.take(visitor.name()).ok_or_else(busy)?;
+        let folder = SessionFolder(self.folders.sessions().join(random_hex()?));
+        std::fs::create_dir(&folder.0)?;
+        std::fs::write(folder.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
+        let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let child =
+            Command::new(program).args(arguments).arg(&folder.0).stdin(input).stdout(output).stderr(errors).spawn()?;
+        Ok(Started { child, _folder: folder, _share: share })
+    }
+}
+
+/// A running session. It is never killed: one that has changed the cluster goes on to its verdict without its client.
+struct Started {
+    child: Child,
+    _folder: SessionFolder,
+    _share: Share<Option<Name>>,
+}
+
+impl Started {
+    /// Waits for its end, and returns its exit code.
+    async fn wait(mut self) -> u8 {
+        let code = self.child.wait().await.ok().as_ref().and_then(ExitStatus::code);
+        code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+    }
+}
+
+/// The folder of a session, which is removed with this value.
+struct SessionFolder(PathBuf);
+
+impl Drop for SessionFolder {
+    fn drop(&mut self) {
+        let folder = std::mem::take(&mut self.0);
+        std::thread::spawn(move || remove_tree(&folder));
+    }
+}
+
+/// A number of places, of which each owner gets only some.
+#[derive(Debug, Clone)]
+struct Shares<K> {
+    taken: Arc<Mutex<HashMap<K, usize>>>,
+    all: usize,
+    each: usize,
+}
+
+/// One of the [`Shares`], which is free again when this value is dropped.
+struct Share<K: Hash + Eq>(Shares<K>, K);
+
+impl<K: Hash + Eq> Shares<K> {
+    fn new(all: usize, each: usize) -> Self {
+        Self { taken: Arc::default(), all, each }
+    }
+
+    fn taken(&self) -> std::sync::MutexGuard<'_, HashMap<K, usize>> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, owner: K) -> Option<Share<K>>
+    where
+        K: Clone,
+    {
+        let mut taken = self.taken();
+        if taken.values().sum::<usize>() >= self.all || taken.get(&owner).is_some_and(|own| *own >= self.each) {
+            return None;
+        }
+        *taken.entry(owner.clone()).or_default() += 1;
+        Some(Share(self.clone(), owner))
+    }
+}
+
+impl<K: Hash + Eq> Drop for Share<K> {
+    fn drop(&mut self) {
+        let mut taken = self.0.taken();
+        match taken.get_mut(&self.1) {
+            Some(own @ 2..) => *own -= 1,
+            _ => drop(taken.remove(&self.1)),
+        }
+    }
+}

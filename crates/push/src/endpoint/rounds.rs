@@ -1,0 +1,66 @@
+//! Starts the rounds of followed branches. Every endpoint looks for those that are due, and the first one to claim a round
+//! carries it out.
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use icefield_api::operations::{ListFollows, StepRound};
+use icefield_api::{Follows, RoundStep};
+use icefield_spec::{DeclarationName, Name};
+
+use super::{Endpoint, Shares, Visitor};
+use crate::Task;
+use crate::folders::random;
+
+/// The most rounds at once, in all and of one team.
+const ROUNDS: (usize, usize) = (12, 4);
+/// The interval at which caches that nobody uses are looked for.
+const CLEANING: Duration = Duration::from_secs(3600);
+
+/// Carries out rounds for as long as the future is awaited.
+pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
+    let rounds: Shares<Option<Name>> = Shares::new(ROUNDS.0, ROUNDS.1);
+    let mut cleaned: Option<Instant> = None;
+    loop {
+        match endpoint.client.call(ListFollows, [], &()).await {
+            Ok(follows) => start_due(&endpoint, &rounds, follows).await,
+            Err(error) => tracing::debug!(%error, "the followed branches are not known"),
+        }
+        if cleaned.is_none_or(|at| at.elapsed() > CLEANING) {
+            let folders = endpoint.folders.clone();
+            tokio::task::spawn_blocking(move || folders.remove_unused());
+            cleaned = Some(Instant::now());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows { now, mut follows, .. }: Follows) {
+    follows.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
+    follows.sort_by_key(|status| status.due);
+    for declaration in follows.into_iter().map(|status| status.declaration) {
+        let Some(share) = rounds.take(declaration.as_ref().map(DeclarationName::team).cloned()) else { continue };
+        let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
+        // Another endpoint may have been faster.
+        if endpoint
+            .client
+            .call(StepRound, [], &RoundStep::Claim { declaration: declaration.clone(), turn })
+            .await
+            .is_err()
+        {
+            continue;
+        }
+        match endpoint.start(
+            &Visitor(None),
+            Task::Round { declaration, turn },
+            [Stdio::null(), Stdio::null(), Stdio::inherit()],
+        ) {
+            Ok(session) => drop(tokio::spawn(async move {
+                session.wait().await;
+                drop(share);
+            })),
+            Err(error) => tracing::warn!(%error, "a followed branch is not fetched"),
+        }
+    }
+}

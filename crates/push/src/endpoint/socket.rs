@@ -1,0 +1,96 @@
+//! The socket for the system's own sshd. Its forced command says which key has logged in, and hands over its standard input,
+//! output and error. So the account of that command needs no rights of its own, but whoever can use the socket can be any user.
+
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{GitCredential, SshKey};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::Endpoint;
+use crate::Task;
+
+/// The largest question, in bytes.
+const LARGEST: u64 = 64 << 10;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Question {
+    key: SshKey,
+    /// The command and the value of `GIT_PROTOCOL`; `None` only asks if the key is known.
+    command: Option<(String, String)>,
+}
+
+/// Runs a command for the owner of `key` with this process's standard input, output and error, and returns its exit code.
+/// `command` has the client's command and its value of `GIT_PROTOCOL`. Without one, the code is 0 if the key is known.
+///
+/// # Errors
+/// The endpoint does not answer.
+pub fn ask_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
+    let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
+    let (input, output, errors) = (io::stdin(), io::stdout(), io::stderr());
+    let files = [input.as_fd(), output.as_fd(), errors.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&files));
+    rustix::net::sendmsg(&stream, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
+    stream.write_all(&serde_json::to_vec(&Question { key, command })?)?;
+    stream.shutdown(std::net::Shutdown::Write)?;
+    let mut code = [0];
+    stream.read_exact(&mut code).map(|()| code[0])
+}
+
+/// Serves the socket for as long as the future is awaited.
+pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
+    loop {
+        let Ok((mut stream, _)) = listener.accept().await else {
+            // The process has no file descriptor left.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let endpoint = Arc::clone(&endpoint);
+        tokio::spawn(async move {
+            let code = answer(&endpoint, &mut stream).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "a request of sshd has failed");
+                1
+            });
+            // The command may have been ended.
+            let _ = stream.write_all(&[code]).await;
+        });
+    }
+}
+
+async fn answer(endpoint: &Endpoint, stream: &mut UnixStream) -> io::Result<u8> {
+    let (files, Question { key, command }) = tokio::time::timeout(Duration::from_secs(10), read(stream)).await??;
+    let Some(visitor) = endpoint.identify(GitCredential::SshKey(key)).await.map_err(io::Error::other)? else {
+        return Ok(1);
+    };
+    let Some((line, protocol)) = command else { return Ok(0) };
+    let task = Task::of_command(&line, protocol.contains("version=2"));
+    Ok(endpoint.start(&visitor, task, files.map(Stdio::from))?.wait().await)
+}
+
+async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], Question)> {
+    let receive = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        rustix::net::recvmsg(&*stream, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        Ok(match control.drain().next() {
+            Some(RecvAncillaryMessage::ScmRights(files)) => files.collect(),
+            _ => Vec::new(),
+        })
+    };
+    let files: Vec<OwnedFd> = stream.async_io(Interest::READABLE, receive).await?;
+    let mut question = Vec::new();
+    stream.take(LARGEST).read_to_end(&mut question).await?;
+    Ok((files.try_into().map_err(|_| io::ErrorKind::InvalidData)?, serde_json::from_slice(&question)?))
+}

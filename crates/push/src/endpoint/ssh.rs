@@ -1,0 +1,277 @@
+//! The SSH server. It knows public keys and commands, and refuses terminals, forwarding and subsystems.
+
+use std::net::{IpAddr, Shutdown};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use icefield_api::operations::GetHostKeySeed;
+use icefield_api::{GitCredential, SshKey};
+use icefield_client::{Client, ClientError};
+use icefield_listen::network;
+use icefield_spec::Name;
+use russh::keys::ssh_key::private::Ed25519Keypair;
+use russh::keys::{HashAlg, PrivateKey, PublicKey};
+use russh::server::{Auth, ChannelOpenHandle, Config, Handler, Msg, PublicKeyOffer, Session, VerifiedPublicKey};
+use russh::{Channel, ChannelId, ChannelMsg, ChannelReadHalf, MethodKind, Pty};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::process::ChildStdin;
+
+use super::{Endpoint, Share, Shares, Visitor};
+use crate::Task;
+
+/// The time that a client has to log in, and after which a connection without a command is closed.
+const IDLE: Duration = Duration::from_secs(20);
+/// The most connections that have not logged in, in all and from one address.
+const STRANGERS: (usize, usize) = (1_024, 64);
+/// The most connections that have logged in, in all and of one user.
+const KNOWN: (usize, usize) = (1_024, 128);
+
+/// The SSH host key of an endpoint.
+#[derive(Debug)]
+pub struct HostKey(PrivateKey);
+
+impl HostKey {
+    /// Derives a key from a secret.
+    pub fn derive(secret: &[u8]) -> Self {
+        Self(Ed25519Keypair::from_seed(&blake3::derive_key("icefield 2026 host key of git endpoints", secret)).into())
+    }
+
+    /// Returns the key that all endpoints of a cluster have.
+    ///
+    /// # Errors
+    /// The cluster does not answer.
+    pub async fn of_cluster(client: &Client) -> Result<Self, ClientError> {
+        Ok(Self::derive(client.call(GetHostKeySeed, [], &()).await?.seed.reveal()))
+    }
+
+    /// Returns the fingerprint that `ssh` shows at the first connection.
+    pub fn fingerprint(&self) -> String {
+        self.0.fingerprint(HashAlg::Sha256).to_string()
+    }
+}
+
+/// Serves SSH for as long as the future is awaited.
+pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: HostKey) {
+    let mut config = Config::default();
+    config.keys = vec![key.0];
+    config.methods = [MethodKind::PublicKey][..].into();
+    // Every client first asks for the methods, and many try several keys. Keys cannot be guessed, so pauses protect nothing.
+    config.auth_rejection_time_initial = Some(Duration::ZERO);
+    config.auth_rejection_time = Duration::from_millis(20);
+    config.max_channels = 8;
+    config.channel_buffer_size = 16;
+    config.keepalive_interval = Some(Duration::from_secs(15));
+    config.nodelay = true;
+    let config = Arc::new(config);
+    let (strangers, known) = (Shares::new(STRANGERS.0, STRANGERS.1), Shares::new(KNOWN.0, KNOWN.1));
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            // The process has no file descriptor left.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let Some(place) = strangers.take(network(from.ip())) else { continue };
+        let (endpoint, known, config) = (Arc::clone(&endpoint), known.clone(), Arc::clone(&config));
+        let connection =
+            Connection { endpoint, known, place: Place::Stranger { _share: place }, activity: Arc::default() };
+        tokio::spawn(async move {
+            if let Err(error) = converse(config, stream, connection).await {
+                tracing::debug!(%from, %error, "an SSH connection has failed");
+            }
+        });
+    }
+}
+
+/// Serves one connection until it ends or is idle.
+async fn converse(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
+    stream.set_nodelay(true)?;
+    let stream = stream.into_std()?;
+    // The library runs the connection in a task of its own, which only the end of the socket stops.
+    let socket = stream.try_clone()?;
+    let activity = Arc::clone(&connection.activity);
+    let idle = async {
+        loop {
+            tokio::time::sleep(IDLE).await;
+            if activity.is_idle() {
+                return Ok(());
+            }
+        }
+    };
+    let ended = tokio::select! {
+        ended = async { russh::server::run_stream(config, TcpStream::from_std(stream)?, connection).await?.await } => ended,
+        ended = idle => ended,
+    };
+    // The client may have closed it already.
+    let _ = socket.shutdown(Shutdown::Both);
+    ended
+}
+
+/// The commands of a connection.
+#[derive(Default)]
+struct Activity {
+    running: Mutex<usize>,
+    has_ended_one: AtomicBool,
+}
+
+impl Activity {
+    fn change(&self, by: isize) {
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        *running = running.saturating_add_signed(by);
+        self.has_ended_one.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if no command has run since the last call.
+    fn is_idle(&self) -> bool {
+        !self.has_ended_one.swap(false, Ordering::Relaxed)
+            && *self.running.lock().unwrap_or_else(PoisonError::into_inner) == 0
+    }
+}
+
+/// The place of a connection among those that the server allows.
+enum Place {
+    Stranger { _share: Share<IpAddr> },
+    Known { key: SshKey, _share: Share<Option<Name>> },
+}
+
+struct Connection {
+    endpoint: Arc<Endpoint>,
+    known: Shares<Option<Name>>,
+    place: Place,
+    activity: Arc<Activity>,
+}
+
+impl Connection {
+    async fn owner(&self, key: &PublicKey) -> Option<(SshKey, Visitor)> {
+        let key: SshKey = PublicKey::from(key.key_data().clone()).to_openssh().ok()?.trim().parse().ok()?;
+        match self.endpoint.identify(GitCredential::SshKey(key.clone())).await {
+            Ok(visitor) => Some((key, visitor?)),
+            Err(error) => {
+                tracing::warn!(%error, "a key is refused, because the cluster does not say whose it is");
+                None
+            }
+        }
+    }
+}
+
+impl Handler for Connection {
+    type Error = russh::Error;
+
+    async fn auth_publickey_offered(&mut self, _: &str, offer: PublicKeyOffer<'_>) -> Result<Auth, Self::Error> {
+        Ok(if self.owner(offer.public_key).await.is_some() { Auth::Accept } else { Auth::reject() })
+    }
+
+    async fn auth_publickey(&mut self, _: &str, proven: VerifiedPublicKey<'_>) -> Result<Auth, Self::Error> {
+        let Some((key, visitor)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
+        let Some(share) = self.known.take(visitor.name()) else { return Ok(Auth::reject()) };
+        self.place = Place::Known { key, _share: share };
+        Ok(Auth::Accept)
+    }
+
+    async fn channel_open_session(
+        &mut self,
+        channel: Channel<Msg>,
+        reply: ChannelOpenHandle,
+        _: &mut Session,
+    ) -> Result<(), Self::Error> {
+        if let Place::Known { key, .. } = &self.place {
+            tokio::spawn(answer(Arc::clone(&self.endpoint), key.clone(), channel, Arc::clone(&self.activity)));
+            reply.accept().await;
+        }
+        Ok(())
+    }
+
+    async fn exec_request(&mut self, channel: ChannelId, _: &[u8], session: &mut Session) -> Result<(), Self::Error> {
+        session.channel_success(channel)
+    }
+
+    // The answer is the list of commands.
+    async fn shell_request(&mut self, channel: ChannelId, session: &mut Session) -> Result<(), Self::Error> {
+        session.channel_success(channel)
+    }
+
+    async fn subsystem_request(
+        &mut self,
+        channel: ChannelId,
+        _: &str,
+        session: &mut Session,
+    ) -> Result<(), Self::Error> {
+        session.channel_failure(channel)
+    }
+
+    async fn pty_request(
+        &mut self,
+        channel: ChannelId,
+        _: &str,
+        _: u32,
+        _: u32,
+        _: u32,
+        _: u32,
+        _: &[(Pty, u32)],
+        session: &mut Session,
+    ) -> Result<(), Self::Error> {
+        session.channel_failure(channel)
+    }
+}
+
+/// Waits for the command of a channel, and runs it in a session.
+async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, activity: Arc<Activity>) {
+    let (mut from_client, to_client) = channel.split();
+    let mut version_2 = false;
+    let line = loop {
+        match from_client.wait().await {
+            Some(ChannelMsg::SetEnv { variable_name, variable_value, .. }) if variable_name == "GIT_PROTOCOL" => {
+                version_2 = variable_value.contains("version=2");
+            }
+            Some(ChannelMsg::Exec { command, .. }) => break String::from_utf8_lossy(&command).into_owned(),
+            Some(ChannelMsg::RequestShell { .. }) => break String::new(),
+            Some(_) => {}
+            None => return,
+        }
+    };
+    activity.change(1);
+    // A connection can outlast its key, or the rights that the user had when it began.
+    let started = match endpoint.identify(GitCredential::SshKey(key)).await {
+        Ok(Some(visitor)) => {
+            endpoint.start(&visitor, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
+        }
+        Ok(None) => Err(std::io::Error::other("this key is no longer valid")),
+        Err(error) => Err(std::io::Error::other(error)),
+    };
+    let code = match started {
+        Ok(mut session) => {
+            let input = session.child.stdin.take();
+            if let Some((output, errors)) = session.child.stdout.take().zip(session.child.stderr.take()) {
+                // Either way the pipes are closed, which tells the session that its client has gone.
+                tokio::select! {
+                    _ = async { tokio::try_join!(to_client.data(output), to_client.extended_data(1, errors)) } => {}
+                    () = pass_input(&mut from_client, input) => {}
+                }
+            }
+            drop(from_client);
+            session.wait().await
+        }
+        Err(error) => {
+            drop(from_client);
+            let _ = to_client.extended_data(1, format!("error: {error}\n").as_bytes()).await;
+            1
+        }
+    };
+    // The client may be gone.
+    let _ = (to_client.exit_status(code.into()).await, to_client.eof().await, to_client.close().await);
+    activity.change(-1);
+}
+
+/// Passes the client's bytes to a session until the channel is closed. Those that the session no longer reads are dropped.
+async fn pass_input(from_client: &mut ChannelReadHalf, mut input: Option<ChildStdin>) {
+    loop {
+        match (from_client.wait().await, &mut input) {
+            (None | Some(ChannelMsg::Close), _) => return,
+            (Some(ChannelMsg::Data { data }), Some(pipe)) => drop(pipe.write_all(&data).await),
+            (Some(ChannelMsg::Eof), _) => input = None,
+            _ => {}
+        }
+    }
+}

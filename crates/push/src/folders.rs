@@ -1,0 +1,123 @@
+//! The endpoint's folder. Everything in it can be made again, so it needs no backup.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use data_encoding::HEXLOWER;
+use icefield_spec::{DeclarationName, RepositoryName};
+
+use crate::PushError;
+
+/// The time after which a cache that nobody uses is removed.
+const UNUSED: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The folders of an endpoint.
+#[derive(Debug, Clone)]
+pub struct Folders {
+    root: PathBuf,
+}
+
+impl Folders {
+    /// Uses the folder `root`, which only this user can enter. It is created if it does not exist.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn open(root: &Path) -> io::Result<Self> {
+        for folder in ["", "sessions", "caches", "locks"] {
+            DirBuilder::new().recursive(true).mode(0o700).create(root.join(folder))?;
+        }
+        Ok(Self { root: fs::canonicalize(root)? })
+    }
+
+    /// Returns the folder with a temporary folder for each session.
+    pub(crate) fn sessions(&self) -> PathBuf {
+        self.root.join("sessions")
+    }
+
+    /// Returns the folder with the packs of a repository.
+    pub(crate) fn packs(&self, repository: &RepositoryName) -> io::Result<PathBuf> {
+        self.cache("packs", &repository.to_string())
+    }
+
+    /// Returns the folder that the builds of a repository keep; `None` stands for the fleet's followed branch.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn builds(&self, repository: Option<&RepositoryName>) -> io::Result<PathBuf> {
+        self.cache("builds", &repository.map(ToString::to_string).unwrap_or_default())
+    }
+
+    /// Returns the folder with what was fetched for a declaration.
+    pub(crate) fn fetched(&self, declaration: Option<&DeclarationName>) -> io::Result<PathBuf> {
+        self.cache("fetched", &declaration.map(ToString::to_string).unwrap_or_default())
+    }
+
+    fn cache(&self, kind: &str, name: &str) -> io::Result<PathBuf> {
+        let folder = self.root.join("caches").join(format!("{kind}.{}", name.replace('/', ".")));
+        fs::create_dir_all(&folder)?;
+        File::open(&folder)?.set_modified(SystemTime::now())?;
+        Ok(folder)
+    }
+
+    /// Waits until one of the `count` locks called `name` is free, and holds it until the file is dropped. `on_wait` is called
+    /// once if none is free at first.
+    ///
+    /// # Errors
+    /// `stop` is set meanwhile.
+    pub fn lock(&self, name: &str, count: usize, stop: &AtomicBool, on_wait: impl FnOnce()) -> Result<File, PushError> {
+        let mut on_wait = Some(on_wait);
+        while !stop.load(Ordering::Relaxed) {
+            for number in 0..count {
+                let file = File::create(self.root.join("locks").join(format!("{}.{number}", name.replace('/', "."))))?;
+                if file.try_lock().is_ok() {
+                    return Ok(file);
+                }
+            }
+            if let Some(on_wait) = on_wait.take() {
+                on_wait();
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Err(PushError::Cancelled)
+    }
+
+    /// Removes the caches that have not been used for two weeks.
+    pub(crate) fn remove_unused(&self) {
+        for entry in fs::read_dir(self.root.join("caches")).into_iter().flatten().flatten() {
+            let used = entry.metadata().and_then(|found| found.modified());
+            if used.is_ok_and(|used| used.elapsed().is_ok_and(|age| age > UNUSED)) {
+                remove_tree(&entry.path());
+            }
+        }
+    }
+}
+
+/// Removes a folder, even if a build or Nix has made parts of it read-only.
+pub fn remove_tree(folder: &Path) {
+    if fs::remove_dir_all(folder).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+        // If this fails, so does the next step.
+        let _ = Command::new("chmod").args(["-R", "u+rwX", "--"]).arg(folder).output();
+        if let Err(error) = fs::remove_dir_all(folder) {
+            tracing::warn!(%error, folder = %folder.display(), "a folder cannot be removed");
+        }
+    }
+}
+
+/// Returns 32 random hexadecimal digits.
+///
+/// # Errors
+/// The system gives no random numbers.
+pub fn random_hex() -> io::Result<String> {
+    Ok(HEXLOWER.encode(&random::<16>()?))
+}
+
+pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}

@@ -1,0 +1,161 @@
+//! The real `git`, on a bare repository that lasts for one session.
+//!
+//! Nothing of a pushed repository becomes configuration here, so it has no hooks and no filters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use icefield_api::{BranchName, CommitId};
+
+use crate::{PushError, tree};
+
+/// With these settings, git streams large files and maps little of a pack, so that it needs a few dozen MiB for any repository.
+const CONFIG: &str = "\
+[core]
+repositoryformatversion = 0
+bare = true
+hooksPath = /dev/null
+bigFileThreshold = 1m
+deltaBaseCacheLimit = 16m
+packedGitWindowSize = 4m
+packedGitLimit = 16m
+[pack]
+threads = 1
+window = 0
+writeReverseIndex = false
+";
+
+/// A repository's own attributes must not change its files when they are written.
+const ATTRIBUTES: &str = "* -text -ident -filter -working-tree-encoding\n";
+
+/// The checks of `git fsck` that old and harmless repositories fail.
+pub(crate) const HARMLESS: [&str; 6] = [
+    "zeroPaddedFilemode",
+    "badTimezone",
+    "missingSpaceBeforeDate",
+    "missingSpaceBeforeEmail",
+    "badEmail",
+    "zeroPaddedDate",
+];
+
+/// A temporary bare repository.
+#[derive(Debug, Clone)]
+pub struct Git {
+    folder: PathBuf,
+    /// The value of `PATH` for git.
+    search_path: OsString,
+}
+
+impl Git {
+    /// Creates an empty repository at `folder`.
+    pub(crate) fn create(folder: PathBuf, search_path: OsString) -> io::Result<Self> {
+        for inner in ["objects/pack", "objects/info", "refs", "info"] {
+            fs::create_dir_all(folder.join(inner))?;
+        }
+        fs::write(folder.join("HEAD"), "ref: refs/heads/main\n")?;
+        fs::write(folder.join("config"), CONFIG)?;
+        fs::write(folder.join("info/attributes"), ATTRIBUTES)?;
+        Ok(Self { folder, search_path })
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Replaces all branches.
+    pub(crate) fn set_branches(&self, branches: &BTreeMap<BranchName, CommitId>) -> io::Result<()> {
+        let lines = branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}\n"));
+        fs::write(self.folder.join("packed-refs"), lines.collect::<String>())
+    }
+
+    /// Replaces the list of the commits whose parents are missing.
+    pub(crate) fn set_shallow(&self, commits: &BTreeSet<CommitId>) -> io::Result<()> {
+        let file = self.folder.join("shallow");
+        match commits.is_empty() {
+            true if file.exists() => fs::remove_file(file),
+            true => Ok(()),
+            false => fs::write(file, commits.iter().map(|commit| format!("{commit}\n")).collect::<String>()),
+        }
+    }
+
+    /// Adds the packs and indexes in `folder`, by hard links.
+    pub(crate) fn link_packs(&self, folder: &Path) -> io::Result<()> {
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            match fs::hard_link(entry.path(), self.folder.join("objects/pack").join(entry.file_name())) {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a command that runs git on this repository, without the settings of this machine and its user.
+    pub(crate) fn command<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
+        let mut command = Command::new("git");
+        command.args(arguments).current_dir(&self.folder).env_clear().env("PATH", &self.search_path);
+        command.env("GIT_DIR", &self.folder).env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
+        command.env("GIT_ALLOC_LIMIT", "256m").env("GIT_NO_REPLACE_OBJECTS", "1");
+        command
+    }
+
+    /// Returns those of `ids` that are commits of this repository.
+    pub(crate) fn commits<'a>(
+        &self,
+        ids: impl IntoIterator<Item = &'a CommitId>,
+    ) -> Result<BTreeSet<CommitId>, PushError> {
+        let ids: String = ids.into_iter().map(|id| format!("{id}\n")).collect();
+        if ids.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let answer = run(
+            self.command(["cat-file", "--batch-check=%(objectname) %(objecttype)"]),
+            ids.as_bytes(),
+            "look for commits",
+        )?;
+        Ok(answer.lines().filter_map(|line| line.strip_suffix(" commit")?.parse().ok()).collect())
+    }
+
+    /// Checks the files of a commit, and writes them into the new folder `to`.
+    ///
+    /// # Errors
+    /// They are too many or too large, or there are submodules or links that lead out.
+    pub fn check_out(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
+        tree::check(self, commit)?;
+        self.write_files(commit, to)
+    }
+
+    /// Writes the files of a commit that has been checked into the new folder `to`.
+    pub(crate) fn write_files(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
+        fs::create_dir(to)?;
+        let mut command = self.command(["-c", "core.bare=false", "read-tree", "--reset", "-u", commit.as_str()]);
+        let index = tempfile::tempdir_in(&self.folder)?;
+        command.env("GIT_WORK_TREE", to).env("GIT_INDEX_FILE", index.path().join("index"));
+        run(command, &[], "write the files").map(drop)
+    }
+}
+
+/// Runs a command of git with `input`, and returns its output. `what` completes "git cannot".
+pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Result<String, PushError> {
+    /// The number of git's last lines in an error.
+    const SHOWN: usize = 5;
+    let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("it does not start: {error}") })?;
+    let pipe = child.stdin.take();
+    let output = std::thread::scope(|scope| {
+        // If git ends without reading, its exit status says so.
+        scope.spawn(|| pipe.map(|mut pipe| pipe.write_all(input)));
+        child.wait_with_output()
+    })?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let lines: Vec<&str> =
+        errors.lines().map(|line| line.trim_start_matches("error: ").trim_start_matches("fatal: ")).collect();
+    Err(PushError::Git { what, output: lines[lines.len().saturating_sub(SHOWN)..].join("\n") })
+}

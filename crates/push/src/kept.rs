@@ -1,0 +1,254 @@
+//! A repository that the cluster keeps. Its branches are in the replicated state, and its objects in packages, which a majority
+//! of the servers has before a branch names them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use icefield_api::operations::{ChangeRepository, GetReleases, GetRepository, ListServers};
+use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep, StoredPack};
+use icefield_cache::{Packages, Source, StoreDir, UnpackedPackages};
+use icefield_client::ClientError;
+use icefield_spec::{DeclarationName, Name, RepositoryName, StorePath};
+
+use crate::folders::{random, remove_tree};
+use crate::git::{HARMLESS, run};
+use crate::{Git, Lease, PushError, Session};
+
+/// The number of packs from which on they are made one.
+const PACKS: usize = 32;
+/// The most commits of a repository whose parents are missing.
+const SHALLOW: usize = 1_000;
+
+/// Sends a package of the session to a majority of the servers.
+pub(crate) type SendPackage<'a> = &'a dyn Fn(&StorePath) -> Result<(), PushError>;
+
+/// Returns the declaration of a branch: that of production for `main`, and `shop@feature-x` for `feature/X`.
+///
+/// # Errors
+/// The name of its namespace would be too long.
+pub fn declaration_of(repository: &RepositoryName, branch: &BranchName) -> Result<DeclarationName, PushError> {
+    let plain = branch.as_str().to_ascii_lowercase().replace(['/', '.', '_'], "-");
+    let branch = (branch.as_str() != "main").then(|| Name::new(plain.trim_end_matches('-'))).transpose();
+    let name = branch.map(|branch| DeclarationName { repository: repository.clone(), branch });
+    let name = name.and_then(|name| name.namespace().map(|_| name));
+    name.map_err(|error| PushError::refused(format!("the branch's name is too long for a namespace: {error}")))
+}
+
+/// A repository of the cluster while this session is the first in its queue. Dropping it lets the next one go on.
+#[derive(Debug)]
+pub struct KeptRepository<'a> {
+    session: &'a Session,
+    name: RepositoryName,
+    turn: u64,
+    lease: Lease,
+    pub(crate) record: Repository,
+}
+
+impl<'a> KeptRepository<'a> {
+    /// Waits for the turn. `on_wait` gets the number of pushes ahead whenever that changes.
+    ///
+    /// # Errors
+    /// The cluster refuses, or the session is stopped meanwhile.
+    pub fn enter(session: &'a Session, name: &RepositoryName, on_wait: impl Fn(usize)) -> Result<Self, PushError> {
+        // JSON has no larger whole numbers for some readers.
+        let turn = u64::from_le_bytes(random()?) >> 11;
+        let change = RepositoryChange { turn, step: RepositoryStep::Enter };
+        let record = session.wait(session.client.call(ChangeRepository, [name], &change))?;
+        let (client, own) = (session.client.clone(), name.clone());
+        let lease = session.keep_lease(move || {
+            let (client, name, change) =
+                (client.clone(), own.clone(), RepositoryChange { turn, step: RepositoryStep::Renew });
+            async move { client.call(ChangeRepository, [&name], &change).await.map(drop) }
+        });
+        let mut kept = Self { session, name: name.clone(), turn, lease, record };
+        let mut told = 0;
+        loop {
+            match kept.record.queue.iter().position(|waiting| waiting.id == turn) {
+                Some(0) => return Ok(kept),
+                Some(ahead) if !session.stop.load(Ordering::Relaxed) => {
+                    if std::mem::replace(&mut told, ahead) != ahead {
+                        on_wait(ahead);
+                    }
+                }
+                _ => return Err(PushError::Cancelled),
+            }
+            std::thread::sleep(Duration::from_millis(50));
+            kept.record = read_record(session, name)?;
+        }
+    }
+
+    /// Returns the lease on the turn.
+    pub const fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Returns the branch whose declaration is `name`, with its commit.
+    pub fn branch_of(&self, name: &DeclarationName) -> Option<(&BranchName, &CommitId)> {
+        self.record.branches.iter().find(|(branch, _)| declaration_of(&self.name, branch).is_ok_and(|own| own == *name))
+    }
+
+    /// Moves or deletes a branch.
+    ///
+    /// # Errors
+    /// The turn is lost, or the cluster does not answer.
+    pub fn move_branch(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
+        Ok(self.change(RepositoryStep::Move { branch: branch.clone(), to: to.cloned() })?)
+    }
+
+    /// Returns true if the repository has this commit.
+    ///
+    /// # Errors
+    /// Its objects cannot be fetched.
+    pub fn has_commit(&self, commit: &CommitId) -> Result<bool, PushError> {
+        Ok(!self.open()?.commits([commit])?.is_empty())
+    }
+
+    fn change(&mut self, step: RepositoryStep) -> Result<(), ClientError> {
+        let change = RepositoryChange { turn: self.turn, step };
+        self.record = self.session.wait(self.session.client.call(ChangeRepository, [&self.name], &change))?;
+        Ok(())
+    }
+
+    /// Returns a temporary repository with all objects, and removes the packs from the cache that are no longer used.
+    pub(crate) fn open(&self) -> Result<Git, PushError> {
+        for entry in fs::read_dir(self.session.folders.packs(&self.name)?)?.flatten() {
+            if !self.record.packs.iter().any(|pack| entry.file_name() == pack.path.base_name()) {
+                remove_tree(&entry.path());
+            }
+        }
+        open(self.session, &self.name, &self.record)
+    }
+
+    /// Checks the pack that has arrived in the folder `staged`, and adds it to `git`. `shallow` are the commits whose parents the
+    /// client lacks. Returns those whose parents the repository now lacks.
+    pub(crate) fn index(
+        &self,
+        git: &Git,
+        staged: &Path,
+        shallow: &BTreeSet<CommitId>,
+    ) -> Result<BTreeSet<CommitId>, PushError> {
+        let mut all = self.record.shallow.clone();
+        all.extend(shallow.difference(&git.commits(shallow)?).cloned());
+        git.set_shallow(&all)?;
+        let ignored: Vec<String> = HARMLESS.iter().map(|check| format!("{check}=ignore")).collect();
+        let mut command = git.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
+        command.arg(staged.join("incoming.pack"));
+        let hash = run(command, &[], "accept these objects")?;
+        for ending in ["pack", "idx"] {
+            fs::rename(
+                staged.join(format!("incoming.{ending}")),
+                staged.join(format!("pack-{}.{ending}", hash.trim())),
+            )?;
+        }
+        git.link_packs(staged)?;
+        git.commits(&all)
+    }
+
+    /// Gives the pack in `staged` to the cluster. If there are many packs, or the user's quota is used up, it stores one pack with
+    /// what the branches, their past releases and `new` need instead.
+    pub(crate) fn store(
+        &mut self,
+        git: &Git,
+        (staged, shallow): (&Path, BTreeSet<CommitId>),
+        new: &[&CommitId],
+        send: SendPackage<'_>,
+    ) -> Result<(), PushError> {
+        if self.record.packs.len() < PACKS && shallow.len() < SHALLOW {
+            match self.store_pack(staged, shallow.clone(), false, send) {
+                Err(PushError::Cluster(ClientError::Refused(body))) if body.code == ErrorCode::TooLarge => {}
+                stored => return stored,
+            }
+        }
+        let mut wanted: BTreeSet<CommitId> =
+            self.record.branches.values().chain(new.iter().copied()).cloned().collect();
+        for name in self.record.branches.keys().filter_map(|branch| declaration_of(&self.name, branch).ok()) {
+            let releases = self.session.wait(self.session.client.call(GetReleases, [&name], &()))?.releases;
+            wanted
+                .extend(releases.into_iter().filter(|release| !release.withdrawn).filter_map(|release| release.commit));
+        }
+        let wanted: String = git.commits(&wanted)?.iter().map(|commit| format!("{commit}\n")).collect();
+        let whole = self.session.new_path("pack");
+        fs::create_dir(&whole)?;
+        let mut command = git.command(["pack-objects", "--quiet", "--revs", "--delta-base-offset"]);
+        command.arg(whole.join("pack"));
+        run(command, wanted.as_bytes(), "compact the repository")?;
+        let compacted = self.session.new_repository()?;
+        compacted.link_packs(&whole)?;
+        self.store_pack(&whole, compacted.commits(&shallow)?, true, send)
+    }
+
+    fn store_pack(
+        &mut self,
+        folder: &Path,
+        shallow: BTreeSet<CommitId>,
+        replaces: bool,
+        send: SendPackage<'_>,
+    ) -> Result<(), PushError> {
+        let packages = Packages::open(self.session.packages()).map_err(std::io::Error::other)?;
+        let packed = packages.pack(folder, &mut |_| true)?;
+        let bytes = packages.open_nar(&packed)?.map_or(0, |(_, bytes)| bytes);
+        let path: StorePath = StoreDir::packages().join(&packed).parse().map_err(std::io::Error::other)?;
+        send(&path)?;
+        self.change(RepositoryStep::Store { path: path.clone(), bytes, replaces, shallow })?;
+        // The cache only saves a download.
+        let _ = fs::rename(folder, self.session.folders.packs(&self.name)?.join(path.base_name()));
+        Ok(())
+    }
+}
+
+impl Drop for KeptRepository<'_> {
+    fn drop(&mut self) {
+        // Otherwise the lease ends by itself.
+        let _ = self.change(RepositoryStep::Leave);
+    }
+}
+
+/// Returns the cluster's record of a repository; an empty one if it does not exist.
+pub(crate) fn read_record(session: &Session, name: &RepositoryName) -> Result<Repository, PushError> {
+    Ok(session.wait(session.client.call(GetRepository, [name], &()))?)
+}
+
+/// Returns a temporary repository with the objects and branches of `record`.
+pub(crate) fn open(session: &Session, name: &RepositoryName, record: &Repository) -> Result<Git, PushError> {
+    let (git, cache) = (session.new_repository()?, session.folders.packs(name)?);
+    for pack in &record.packs {
+        let cached = cache.join(pack.path.base_name());
+        if git.link_packs(&cached).is_err() {
+            let fetched = fetch(session, pack)?;
+            git.link_packs(&fetched)?;
+            // Another session may have been faster.
+            let _ = fs::rename(fetched, cached);
+        }
+    }
+    git.set_branches(&record.branches)?;
+    git.set_shallow(&record.shallow)?;
+    Ok(git)
+}
+
+/// Gets a pack from the first server that has it. Returns the folder with its files.
+fn fetch(session: &Session, pack: &StoredPack) -> Result<PathBuf, PushError> {
+    let failed = std::io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
+    let packages = Packages::open(session.packages()).map_err(|error| failed(error.into()))?;
+    let path = StoreDir::packages().path(pack.path.as_str()).map_err(|error| failed(error.into()))?;
+    let source = |url: &String| {
+        Source::new(format!("{url}/v1/packages"), session.connections.http.clone()).with_query("stale=true")
+    };
+    let mut servers = session.connections.servers.clone();
+    servers
+        .extend(session.wait(session.client.call(ListServers, [], &()))?.servers.into_iter().map(|server| server.api));
+    session
+        .wait(packages.fetch(path.hash(), servers.iter().map(source).collect()))
+        .map_err(|error| failed(error.into()))?;
+    let lost = "no server that answers has all objects of this repository; after a restore from a backup, delete its branches \
+                and push them again";
+    let (nar, _) = packages.open_nar(&path)?.ok_or_else(|| PushError::refused(lost))?;
+    let unpacked = UnpackedPackages::new(session.new_path("fetched"));
+    unpacked.add("pack", nar)?;
+    // A folder can be moved only if it can be written.
+    fs::set_permissions(unpacked.path("pack"), fs::Permissions::from_mode(0o755))?;
+    Ok(unpacked.path("pack"))
+}

@@ -1,0 +1,285 @@
+//! A push from its first byte to its verdicts, and a fetch.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flate2::read::GzDecoder;
+use icefield_api::{BranchName, CommitId, Line};
+use icefield_cache::LARGEST_PACKAGE;
+use icefield_spec::{Bytes, DeclarationName, RepositoryName, StorePath};
+
+use crate::folders::remove_tree;
+use crate::kept::{self, read_record};
+use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
+use crate::{
+    Git, GitPhase, GitRequest, GitService, KeptRepository, Lease, Progress, PushError, Session, declaration_of, tree,
+};
+
+/// The options of `git push -o`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PushOptions {
+    /// True to build and plan, and to change nothing.
+    pub dry_run: bool,
+    /// True to move the branch without waiting for the rollout.
+    pub no_wait: bool,
+    /// True to agree to what would otherwise wait for a person.
+    pub confirm: bool,
+    /// The changes of the branch's variables; `None` removes one.
+    pub variables: BTreeMap<String, Option<String>>,
+}
+
+impl PushOptions {
+    fn parse(texts: &[String]) -> Result<Self, PushError> {
+        let mut options = Self::default();
+        for text in texts {
+            match text.splitn(3, '=').collect::<Vec<_>>()[..] {
+                ["dry-run"] => options.dry_run = true,
+                ["no-wait"] => options.no_wait = true,
+                ["confirm"] => options.confirm = true,
+                ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
+                ["unset", name] => drop(options.variables.insert(name.into(), None)),
+                _ => {
+                    let known = "dry-run, no-wait, confirm, set=NAME=VALUE and unset=NAME";
+                    return Err(PushError::refused(format!("there is no option {text:?}; there are {known}")));
+                }
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// One branch of a push.
+#[derive(Debug)]
+pub struct Deploy<'a> {
+    /// The branch.
+    pub branch: &'a BranchName,
+    /// Its declaration.
+    pub declaration: DeclarationName,
+    /// The new commit, and the folder with its files; `None` if the branch is deleted.
+    pub source: Option<(&'a CommitId, &'a Path)>,
+    /// The options of the push.
+    pub options: &'a PushOptions,
+    /// The lease on the repository.
+    pub lease: &'a Lease,
+    /// The output that the pusher sees.
+    pub progress: &'a Progress,
+}
+
+/// The part of a session that knows declarations.
+pub trait Deployer {
+    /// Returns the most bytes that the user may store.
+    ///
+    /// # Errors
+    /// The cluster does not answer.
+    fn storage(&self) -> Result<Bytes, PushError>;
+
+    /// Sends a package in [`Session::packages`] to a majority of the servers.
+    ///
+    /// # Errors
+    /// They do not get it.
+    fn send(&self, package: &StorePath) -> Result<(), PushError>;
+
+    /// Builds a branch, puts it in force and waits until it is healthy.
+    ///
+    /// # Errors
+    /// The reason in a few words. The details have been shown, and the branch's declaration is as before.
+    fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError>;
+}
+
+/// Answers a request of git on standard input and output. Returns the exit code.
+pub fn serve_git(session: &Session, request: &GitRequest, deployer: &dyn Deployer) -> u8 {
+    let answered = request.repository().and_then(|name| match request.service {
+        GitService::Receive => receive(session, request, &name, deployer).map(|()| 0),
+        GitService::Upload => upload(session, request, &name),
+    });
+    answered.unwrap_or_else(|error| {
+        let head = if request.phase == GitPhase::Advertise { service_line(request) } else { Vec::new() };
+        // The client may be gone.
+        let _ = write(&[head, packet(format!("ERR {}", Line::from(error.to_string()).as_str()))].concat());
+        1
+    })
+}
+
+fn write(bytes: &[u8]) -> io::Result<()> {
+    let mut output = io::stdout().lock();
+    output.write_all(bytes).and_then(|()| output.flush())
+}
+
+/// Returns the line before the list of branches by HTTP.
+fn service_line(request: &GitRequest) -> Vec<u8> {
+    [&packet(format!("# service={}\n", request.service.name())), FLUSH].concat()
+}
+
+fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Result<u8, PushError> {
+    /// The most bytes of a client's wishes after decompression.
+    const WISHES: u64 = 16 << 20;
+    let record = read_record(session, name)?;
+    if record.branches.is_empty() {
+        return Err(PushError::refused(format!("there is no repository {name}; the first push creates it")));
+    }
+    let git = kept::open(session, name, &record)?;
+    let mut command = git.command(["upload-pack", "--strict", "--timeout=600"]);
+    command.env("GIT_PROTOCOL", if request.version_2 { "version=2" } else { "" });
+    match request.phase {
+        GitPhase::Whole => {}
+        GitPhase::Advertise => {
+            write(&service_line(request))?;
+            command.args(["--stateless-rpc", "--advertise-refs"]);
+        }
+        GitPhase::Answer { gzip } => {
+            command.arg("--stateless-rpc").stdin(if gzip { Stdio::piped() } else { Stdio::inherit() });
+        }
+    }
+    let mut child = command.arg(git.folder()).spawn()?;
+    if let Some(mut wishes) = child.stdin.take() {
+        // Git reports a request that breaks off.
+        let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(WISHES), &mut wishes);
+    }
+    Ok(u8::from(!child.wait()?.success()))
+}
+
+fn receive(
+    session: &Session,
+    request: &GitRequest,
+    name: &RepositoryName,
+    deployer: &dyn Deployer,
+) -> Result<(), PushError> {
+    let record = read_record(session, name)?;
+    let mut input: Box<dyn BufRead> = match request.phase {
+        GitPhase::Advertise => return Ok(write(&[service_line(request), advertisement(&record)].concat())?),
+        GitPhase::Answer { gzip: true } => Box::new(BufReader::new(GzDecoder::new(io::stdin().lock()))),
+        GitPhase::Answer { gzip: false } => Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock())),
+        GitPhase::Whole => {
+            write(&advertisement(&record))?;
+            Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock()))
+        }
+    };
+    let updates = UpdateRequest::read(&mut input)?;
+    if updates.updates.is_empty() {
+        return Ok(());
+    }
+    let staged = updates.has_pack().then(|| stage(session, &mut input, deployer)).transpose().map(Option::flatten);
+    let progress = Progress::start(updates.has("side-band-64k"), Arc::clone(&session.stop));
+    let stop = Arc::clone(&session.stop);
+    Session::on_hang_up(move || stop.store(true, Ordering::Relaxed));
+    let verdicts = staged.and_then(|staged| {
+        let push =
+            Push { session, name, deployer, progress: &progress, options: PushOptions::parse(&updates.options)? };
+        push.run(&updates, staged.as_deref())
+    });
+    let verdicts = verdicts.unwrap_or_else(|error| vec![refuse(&progress, &error); updates.updates.len()]);
+    progress.finish(&updates.report(&verdicts));
+    Ok(())
+}
+
+/// Writes the pack of a push into a new folder, and returns that; `None` if the pack is empty.
+fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) -> Result<Option<PathBuf>, PushError> {
+    let folder = session.new_path("pack");
+    fs::create_dir(&folder)?;
+    let mut file = BufWriter::with_capacity(256 << 10, File::create(folder.join("incoming.pack"))?);
+    let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(LARGEST_PACKAGE)))?;
+    file.flush()?;
+    Ok((objects > 0).then_some(folder))
+}
+
+/// Shows an error in full, and returns the verdict with its first line.
+fn refuse(progress: &Progress, error: &PushError) -> Verdict {
+    let text = error.to_string();
+    for (number, line) in text.lines().enumerate() {
+        progress.say(&format!("{} {}", if number == 0 { "error:" } else { " " }, Line::from(line.to_owned()).as_str()));
+    }
+    Verdict::Refused(text)
+}
+
+/// A push whose pack has arrived.
+struct Push<'a> {
+    session: &'a Session,
+    name: &'a RepositoryName,
+    deployer: &'a dyn Deployer,
+    progress: &'a Progress,
+    options: PushOptions,
+}
+
+impl Push<'_> {
+    /// Returns the verdict for each update. An error concerns all of them.
+    fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<Verdict>, PushError> {
+        let waiting = |ahead| self.progress.say(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
+        let mut kept = KeptRepository::enter(self.session, self.name, waiting)?;
+        // Deleting needs no objects, so it works even if they are lost.
+        let git = if request.has_pack() { kept.open()? } else { self.session.new_repository()? };
+        let shallow = staged.map(|staged| kept.index(&git, staged, &request.shallow)).transpose()?;
+        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&kept, &git, update)).collect();
+        let good = request.updates.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
+        let new: Vec<&CommitId> = good.filter_map(|(update, _)| update.to.as_ref()).collect();
+        if let Some(pack) = staged.zip(shallow).filter(|_| !new.is_empty() && !self.options.dry_run) {
+            kept.store(&git, pack, &new, &|package| self.deployer.send(package))?;
+        }
+        let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {
+            let to = update.to.as_ref().map_or("deleted", CommitId::short);
+            let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
+            self.progress.say(&format!("── {}: {to}", name.as_str()));
+            let done = checked.and_then(|branch| self.deploy(&mut kept, &git, &branch, update.to.as_ref()));
+            done.unwrap_or_else(|error| refuse(self.progress, &error))
+        };
+        Ok(request.updates.iter().zip(checked).map(verdict).collect())
+    }
+
+    /// Checks an update without running anything of it. Returns its branch.
+    fn check(&self, kept: &KeptRepository<'_>, git: &Git, update: &RefUpdate) -> Result<BranchName, PushError> {
+        let branch = update.branch()?;
+        if kept.record.branches.get(&branch) != update.from.as_ref() {
+            return Err(PushError::refused("another push has moved the branch meanwhile; fetch first"));
+        }
+        match &update.to {
+            // Otherwise the name of a branch that never existed could remove a declaration.
+            None if update.from.is_none() => Err(PushError::refused("there is no such branch")),
+            None => Ok(branch),
+            Some(commit) if git.commits([commit])?.is_empty() => Err(PushError::refused("a branch must name a commit")),
+            Some(commit) => tree::check(git, commit).map(|()| branch),
+        }
+    }
+
+    fn deploy(
+        &self,
+        kept: &mut KeptRepository<'_>,
+        git: &Git,
+        branch: &BranchName,
+        to: Option<&CommitId>,
+    ) -> Result<Verdict, PushError> {
+        let declaration = declaration_of(self.name, branch)?;
+        let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
+        let folder_of = kept.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
+        let same = kept.branch_of(&declaration).map(|(other, _)| other).filter(|other| *other != branch);
+        if let Some(other) = same.or(folder_of) {
+            return Err(PushError::refused(format!("its name is too similar to that of the branch {other}")));
+        }
+        if self.session.stop.load(Ordering::Relaxed) {
+            return Err(PushError::Cancelled);
+        }
+        let folder = self.session.new_path("source");
+        to.map_or(Ok(()), |commit| git.write_files(commit, &folder))?;
+        let source = to.map(|commit| (commit, folder.as_path()));
+        let deploy = Deploy {
+            branch,
+            declaration,
+            source,
+            options: &self.options,
+            lease: kept.lease(),
+            progress: self.progress,
+        };
+        let deployed = self.deployer.deploy(&deploy);
+        remove_tree(&folder);
+        deployed?;
+        if self.options.dry_run {
+            return Ok(Verdict::Tried);
+        }
+        let failed =
+            |error| PushError::refused(format!("it runs, but the branch could not be moved; push again\n{error}"));
+        kept.move_branch(branch, to).map(|()| Verdict::Moved).map_err(failed)
+    }
+}

@@ -1,0 +1,212 @@
+//! A followed repository. Everything that talks to it runs in a sandbox, because its URL and its server are a stranger's.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::io::Read;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+
+use icefield_api::{BranchName, CommitId, Follow, SecretValue};
+use icefield_spec::{DeclarationName, PushPolicy};
+
+use crate::git::{HARMLESS, run};
+use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
+
+/// The start of each script. Its input is the login, and `$1` the URL. No code of the repository runs in this sandbox, and it
+/// has a folder of its own.
+const LOG_IN: &str = r#"set -e
+(umask 077; cat > /tmp/login)
+export GIT_DIR=/work/repository GIT_TERMINAL_PROMPT=0 GIT_ALLOW_PROTOCOL=https:http:git:ssh
+export GIT_SSH_COMMAND='ssh -F /dev/null -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=20 -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=/work/known_hosts -o IdentitiesOnly=yes -i /tmp/login'
+if ! [ -d "$GIT_DIR/objects" ]; then git init --quiet --bare --template=; fi
+find "$GIT_DIR" -name '*.lock' -delete
+helper='!f() { IFS=: read -r user password < /tmp/login; printf "username=%s\npassword=%s\n" "$user" "$password"; }; f'
+if ! [ -s /tmp/login ] || grep -q 'PRIVATE KEY' /tmp/login; then helper=; echo >> /tmp/login; fi
+remote() {
+  git -c credential.helper="$helper" -c http.lowSpeedLimit=1000 -c http.lowSpeedTime=30 -c core.bigFileThreshold=1m \
+    -c fetch.fsckObjects=true -c gc.autoDetach=false -c maintenance.autoDetach=false "$@"
+}
+"#;
+
+/// The most new commits whose signatures are checked in one round.
+const SIGNED: usize = 1_000;
+
+/// The repository that a declaration follows.
+#[derive(Debug)]
+pub struct Remote<'a> {
+    session: &'a Session,
+    settings: &'a SandboxSettings,
+    policy: &'a PushPolicy,
+    follow: &'a Follow,
+    credentials: Option<&'a SecretValue>,
+    /// The sandbox's folder, with all that was fetched.
+    fetched: PathBuf,
+    /// A temporary repository that has the fetched objects.
+    pub git: Git,
+}
+
+impl<'a> Remote<'a> {
+    /// Prepares the work with the repository that `declaration` follows.
+    ///
+    /// # Errors
+    /// A folder cannot be created.
+    pub fn new(
+        session: &'a Session,
+        (settings, policy): (&'a SandboxSettings, &'a PushPolicy),
+        declaration: Option<&DeclarationName>,
+        (follow, credentials): (&'a Follow, Option<&'a SecretValue>),
+    ) -> Result<Self, PushError> {
+        let (git, fetched) = (session.new_repository()?, session.folders.fetched(declaration)?);
+        Ok(Self { session, settings, policy, follow, credentials, fetched, git })
+    }
+
+    /// Fetches the branch, and returns its newest commit.
+    ///
+    /// # Errors
+    /// Git fails, or exceeds the limits of a build.
+    pub fn fetch(&self) -> Result<CommitId, PushError> {
+        let ignored: String = HARMLESS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
+        let script = format!(
+            "remote{ignored} fetch --quiet --no-tags --no-recurse-submodules -- \"$1\" \"+refs/heads/$2:refs/heads/followed\"\n\
+             git rev-parse --verify 'refs/heads/followed^{{commit}}'"
+        );
+        let output = self.run(&script, self.follow.branch.as_str(), "fetch the branch")?;
+        let objects = self.fetched.join("repository/objects");
+        fs::write(self.git.folder().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
+        output
+            .trim()
+            .parse()
+            .map_err(|_| PushError::Git { what: "fetch the branch", output: "it names no SHA-1 commit".into() })
+    }
+
+    /// Runs a script in the sandbox, with the URL as `$1` and `argument` as `$2`.
+    fn run(&self, script: &str, argument: &str, what: &'static str) -> Result<String, PushError> {
+        let scratch = self.session.new_path("scratch");
+        let (settings, policy, stop) = (self.settings, self.policy, &*self.session.stop);
+        let sandbox = Sandbox {
+            settings,
+            policy,
+            is_online: true,
+            source: self.git.folder(),
+            work: &self.fetched,
+            scratch: &scratch,
+            stop,
+        };
+        let command =
+            ["sh", "-c", &format!("{LOG_IN}{script}"), "sh", self.follow.url.as_str(), argument].map(OsString::from);
+        let errors = Mutex::new(Vec::new());
+        let on_line = |line: &str| {
+            let mut errors = errors.lock().unwrap_or_else(PoisonError::into_inner);
+            if errors.len() < 5 && !line.is_empty() {
+                errors.push(line.trim_start_matches("fatal: ").to_owned());
+            }
+        };
+        let login = self.credentials.map_or(&[][..], SecretValue::reveal);
+        let read = |output: &mut dyn Read| std::io::read_to_string(output.take(1_000));
+        match sandbox.run(&command, login, &on_line, read)? {
+            (output, true) => Ok(output?),
+            (_, false) => Err(PushError::Git { what, output: errors.into_inner().unwrap_or_default().join("\n") }),
+        }
+    }
+
+    /// Checks that one of the signers has signed `commit` and every commit between `applied` and it. Does nothing without
+    /// signers.
+    ///
+    /// # Errors
+    /// A commit is not signed, or `commit` does not come after `applied`: then an old signed commit could be played again.
+    pub fn check_signatures(&self, applied: Option<&CommitId>, commit: &CommitId) -> Result<(), PushError> {
+        if self.follow.signers.is_empty() || applied == Some(commit) {
+            return Ok(());
+        }
+        let mut commits = commit.to_string();
+        if let Some(applied) = applied {
+            if run(self.git.command(["merge-base", "--is-ancestor", applied.as_str(), commit.as_str()]), &[], "compare")
+                .is_err()
+            {
+                return Err(PushError::refused(format!(
+                    "{} does not come after {}, which is in force\nif the history was rewritten on purpose, run `icefield follow` again",
+                    commit.short(),
+                    applied.short()
+                )));
+            }
+            let most = format!("--max-count={}", SIGNED + 1);
+            commits = run(
+                self.git.command(["rev-list", &most, &format!("{applied}..{commit}")]),
+                &[],
+                "list the new commits",
+            )?;
+        }
+        if commits.lines().count() > SIGNED {
+            return Err(PushError::refused(format!(
+                "there are more than {SIGNED} new commits; run `icefield follow` again"
+            )));
+        }
+        let keys = self.write_keys()?;
+        let signers = format!("gpg.ssh.allowedSignersFile={}", keys.join("signers").display());
+        for commit in commits.lines() {
+            let mut command =
+                self.git.command(["-c", &signers, "-c", "gpg.x509.program=false", "verify-commit", commit]);
+            command.env("GNUPGHOME", &keys);
+            if run(command, &[], "verify").is_err() {
+                return Err(PushError::refused(format!("commit {} is not signed by one of the signers", &commit[..8])));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the signers' keys into a new folder, for `ssh-keygen` and for GnuPG.
+    fn write_keys(&self) -> Result<PathBuf, PushError> {
+        let folder = self.session.new_path("keys");
+        fs::DirBuilder::new().mode(0o700).create(&folder)?;
+        let (pgp, ssh): (Vec<&String>, Vec<&String>) =
+            self.follow.signers.iter().partition(|key| key.starts_with("-----BEGIN PGP"));
+        fs::write(
+            folder.join("signers"),
+            ssh.iter().map(|key| format!("signer namespaces=\"git\" {key}\n")).collect::<String>(),
+        )?;
+        fs::write(folder.join("gpg.conf"), "no-autostart\nno-auto-key-retrieve\n")?;
+        for key in pgp {
+            let mut import = Command::new("gpg");
+            import.args(["--batch", "--import"]).env("GNUPGHOME", &folder);
+            run(import, key.as_bytes(), "use the OpenPGP keys (Debian: apt install gnupg)")?;
+        }
+        Ok(folder)
+    }
+
+    /// Pushes a commit after `parent` with these files to `branch`, in the place of what was there. The same changes give the
+    /// same commit. Returns the commit.
+    ///
+    /// # Errors
+    /// Git fails, or the login may not write.
+    pub fn propose(
+        &self,
+        parent: &CommitId,
+        files: &BTreeMap<PathBuf, String>,
+        message: &str,
+        branch: &BranchName,
+    ) -> Result<CommitId, PushError> {
+        const WHAT: &str = "make the commit for review";
+        let git = |arguments: &[&str], input: &str| {
+            let date = run(self.git.command(["log", "-1", "--format=%cI", parent.as_str()]), &[], WHAT)?;
+            let mut command = self
+                .git
+                .command(["-c", "user.name=Icefield", "-c", "user.email=icefield@localhost"].iter().chain(arguments));
+            command.env("GIT_AUTHOR_DATE", date.trim()).env("GIT_COMMITTER_DATE", date.trim());
+            run(command, input.as_bytes(), WHAT).map(|output| output.trim().to_owned())
+        };
+        git(&["read-tree", parent.as_str()], "")?;
+        for (path, text) in files {
+            let blob = git(&["hash-object", "-w", "--stdin"], text)?;
+            git(&["update-index", "-z", "--index-info"], &format!("100644 {blob}\t{}\0", Path::display(path)))?;
+        }
+        let commit = git(&["commit-tree", "-p", parent.as_str(), &git(&["write-tree"], "")?], message)?;
+        // Inside, the fetched objects are at another path.
+        fs::remove_file(self.git.folder().join("objects/info/alternates"))?;
+        let script = "GIT_ALTERNATE_OBJECT_DIRECTORIES=/source/objects remote push --quiet -- \"$1\" \"$2\"";
+        self.run(script, &format!("+{commit}:refs/heads/{branch}"), "push the branch for review")?;
+        commit.parse().map_err(|_| PushError::Git { what: WHAT, output: commit })
+    }
+}

@@ -1,0 +1,97 @@
+//! The first program in a sandbox. It has bubblewrap's capabilities, and no code of the stranger has run yet.
+//!
+//! It puts the command into a user namespace of its own. There the command is root, as Nix and Podman expect, but can change
+//! neither the sandbox's mounts nor its network.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
+
+use icefield_spec::PushPolicy;
+use rustix::mount::{MountFlags, mount, mount_remount};
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{
+    LinkNameSpaceType, move_into_link_name_space, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+};
+
+use super::Network;
+
+/// The first of the machine's users that builds run as if the endpoint is root. systemd leaves the range from here unused.
+pub(super) const FIRST_USER: u32 = 0x7000_0000;
+/// The number of these users. Images need more than one.
+const USERS: u32 = 65_536;
+
+/// The addresses at which clouds hand out a machine's credentials.
+const METADATA: [&str; 2] = ["169.254.0.0/16", "100.100.100.200"];
+
+/// Returns the arguments of [`enter_sandbox`] that come before the command.
+pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
+    /// The address space that runtimes reserve without using it. The watchdog measures what is used.
+    const RESERVED: u64 = 4 << 30;
+    vec![
+        (if geteuid().is_root() { "users" } else { "user" }).into(),
+        (if network == Network::Outside { "outside" } else { "other" }).into(),
+        // One more than the limit, so that the watchdog can name the reason.
+        format!("--nproc={}", policy.build_processes + 1),
+        format!("--data={}", policy.build_memory.get().saturating_add(RESERVED)),
+        format!("--fsize={}", policy.build_disk.get().saturating_mul(2)),
+        "--core=0".into(),
+        "--".into(),
+    ]
+}
+
+/// Replaces this process by the sandbox's command. It must have only one thread. Returns only if that fails.
+pub fn enter_sandbox(mut arguments: impl Iterator<Item = OsString>) -> io::Error {
+    let (has_users, is_outside) =
+        (arguments.next().is_some_and(|word| word == "users"), arguments.next().is_some_and(|word| word == "outside"));
+    if let Err(error) = prepare(has_users, is_outside) {
+        return error;
+    }
+    let own_user: &[&str] = if has_users { &[] } else { &["--user", "--map-root-user"] };
+    Command::new("unshare").args(own_user).args(["--mount", "--", "prlimit"]).args(arguments).exec()
+}
+
+fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
+    // If the machine runs out of memory, the kernel is to end the build, and not a server.
+    fs::write("/proc/self/oom_score_adj", "1000")?;
+    rustix::process::nice(10)?;
+    // Nix and Podman make namespaces of their own. Linux allows them a /proc only if no part of this one is hidden, and Podman
+    // a /dev only if it may keep these flags.
+    mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC, None)?;
+    mount_remount("/dev", MountFlags::BIND | MountFlags::RDONLY, "")?;
+    for addresses in METADATA.iter().filter(|_| is_outside) {
+        let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();
+        if !added.is_ok_and(|status| status.success()) {
+            return Err(io::Error::other("ip (Debian: apt install iproute2) cannot hide the metadata service"));
+        }
+    }
+    if has_users {
+        become_other_users()?;
+    }
+    // The endpoint connects the network now. Reading with a buffer would take input from the command.
+    io::stdout().write_all(&[0]).and_then(|()| io::stdout().flush())?;
+    rustix::io::read(io::stdin(), &mut [0_u8])?;
+    Ok(())
+}
+
+/// Makes this process the root of a new user namespace whose users own nothing on the machine.
+fn become_other_users() -> io::Result<()> {
+    // Only a process outside of a namespace can give it more than one user.
+    let mut holder =
+        Command::new("unshare").args(["--user", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let (mut input, mut output) = holder.stdin.take().zip(holder.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+    input.write_all(&[0]).and_then(|()| output.read_exact(&mut [0]))?;
+    for map in ["uid_map", "gid_map"] {
+        fs::write(format!("/proc/{}/{map}", holder.id()), format!("0 {FIRST_USER} {USERS}"))?;
+    }
+    let namespace = File::open(format!("/proc/{}/ns/user", holder.id()))?;
+    drop(input);
+    holder.wait()?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::User))?;
+    set_thread_groups(&[])?;
+    set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
+    Ok(set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?)
+}

@@ -1,0 +1,132 @@
+//! The arguments of bubblewrap: what a sandbox sees of the machine.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rustix::process::geteuid;
+
+use super::entry::FIRST_USER;
+use super::{Network, Sandbox};
+
+/// The folders with the machine's programs. Some are links.
+const PROGRAMS: [&str; 7] = ["/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
+
+/// The parts of `/etc` that programs need. The rest may have secrets.
+const SETTINGS: [&str; 13] = [
+    "alternatives",
+    "ca-certificates",
+    "containers/policy.json",
+    "containers/registries.conf",
+    "containers/registries.conf.d",
+    "group",
+    "hosts",
+    "ld.so.cache",
+    "nsswitch.conf",
+    "passwd",
+    "pki/ca-trust",
+    "pki/tls/certs",
+    "ssl/certs",
+];
+
+const NIX_STORE: &str = "/nix/store";
+/// The address at which `slirp4netns` answers DNS.
+const RESOLVER: &str = "nameserver 10.0.2.3\n";
+
+/// Returns the command up to the program that runs inside, and prepares the folders.
+pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Command> {
+    let is_root = geteuid().is_root();
+    for folder in [sandbox.work, sandbox.scratch] {
+        fs::create_dir_all(folder)?;
+        if is_root {
+            std::os::unix::fs::chown(folder, Some(FIRST_USER), Some(FIRST_USER))?;
+        }
+    }
+    let mut layout = Layout(Command::new("bwrap"));
+    layout.0.env_clear().env("PATH", &sandbox.settings.search_path).envs(sandbox.settings.variables.iter().cloned());
+    layout.add(["--unshare-pid", "--unshare-ipc", "--unshare-uts", "--unshare-cgroup-try", "--hostname", "build"]);
+    // The entry needs the capabilities, and gives them up.
+    layout.add(["--die-with-parent", "--new-session", "--cap-add", "ALL"]);
+    if !is_root {
+        layout.add(["--unshare-user", "--uid", "0", "--gid", "0"]);
+    }
+    if network != Network::Host {
+        layout.add(["--unshare-net"]);
+    }
+    layout.add(["--proc", "/proc", "--dev", "/dev", "--ro-bind", "/sys", "/sys"]);
+    for folder in ["/dev/shm", "/run"] {
+        layout.add(["--perms", "1777", "--size", "16777216", "--tmpfs", folder]);
+    }
+    layout.bind("--bind", sandbox.scratch, "/tmp");
+    layout.bind("--bind", sandbox.scratch, "/var/tmp");
+    layout.bind("--bind", sandbox.work, "/work");
+    layout.bind("--ro-bind", sandbox.source, "/source");
+    layout.bind("--ro-bind", &sandbox.settings.program, Sandbox::PROGRAM);
+    layout.programs(&sandbox.settings.search_path)?;
+    for path in
+        SETTINGS.iter().map(|name| Path::new("/etc").join(name)).chain(sandbox.settings.readable.iter().cloned())
+    {
+        layout.bind("--ro-bind-try", &path, &path);
+    }
+    let mut resolver = PathBuf::from("/etc/resolv.conf");
+    if network == Network::Outside {
+        resolver = sandbox.scratch.with_extension("resolver");
+        fs::write(&resolver, RESOLVER)?;
+    }
+    layout.bind("--ro-bind-try", &resolver, "/etc/resolv.conf");
+    layout.add([
+        "--setenv",
+        "HOME",
+        "/work",
+        "--setenv",
+        "TMPDIR",
+        "/tmp",
+        "--chdir",
+        "/tmp",
+        "--remount-ro",
+        "/",
+        "--",
+    ]);
+    Ok(layout.0)
+}
+
+struct Layout(Command);
+
+impl Layout {
+    fn add<const N: usize>(&mut self, arguments: [&str; N]) {
+        self.0.args(arguments);
+    }
+
+    fn bind(&mut self, kind: &str, outside: &Path, inside: impl AsRef<Path>) {
+        // Otherwise only root could pass through the folders above it.
+        let inside = inside.as_ref();
+        for folder in inside.ancestors().skip(1).collect::<Vec<_>>().into_iter().rev().skip(1) {
+            self.0.args(["--perms", "0755", "--dir"]).arg(folder);
+        }
+        self.0.arg(kind).arg(outside).arg(inside);
+    }
+
+    /// Adds the machine's programs, and sets `PATH` to those folders of `search_path` that are among them.
+    fn programs(&mut self, search_path: &OsStr) -> io::Result<()> {
+        for folder in PROGRAMS {
+            match fs::read_link(folder) {
+                Ok(target) => drop(self.0.arg("--symlink").arg(target).arg(folder)),
+                Err(_) => self.add(["--ro-bind-try", folder, folder]),
+            }
+        }
+        let folders =
+            std::env::split_paths(search_path).chain(["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(PathBuf::from));
+        let is_inside = |folder: &PathBuf| PROGRAMS.iter().chain([&NIX_STORE]).any(|top| folder.starts_with(top));
+        let folders: Vec<PathBuf> =
+            folders.filter_map(|folder| fs::canonicalize(folder).ok()).filter(is_inside).collect();
+        if folders.iter().any(|folder| folder.starts_with(NIX_STORE)) {
+            self.bind("--ro-bind", Path::new(NIX_STORE), NIX_STORE);
+            // On NixOS, the files in /etc/ssl are links to these.
+            self.bind("--ro-bind-try", Path::new("/etc/static/ssl"), "/etc/static/ssl");
+        }
+        self.0.args(["--setenv", "PATH"]).arg(std::env::join_paths(folders).map_err(io::Error::other)?);
+        Ok(())
+    }
+}

@@ -1,0 +1,209 @@
+//! The sandbox in which a stranger's files are evaluated and built.
+//!
+//! Bubblewrap gives it namespaces of its own, and a file system with the machine's programs and three folders:
+//!
+//! | path | content |
+//! |---|---|
+//! | `/source` | the commit's files, read-only |
+//! | `/work` | what the builds of this repository keep: their Nix store, their images |
+//! | `/tmp` | what this build alone has |
+//!
+//! It has no socket of a Nix daemon or of Podman, and no certificate. `entry` takes the last privileges away, and `watchdog` ends
+//! a build that exceeds its limits. All processes end with the first one, because they have their own process namespace.
+
+mod entry;
+mod layout;
+mod watchdog;
+
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::AtomicBool;
+
+use icefield_spec::PushPolicy;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+
+pub use self::entry::enter_sandbox;
+use self::watchdog::Watchdog;
+use crate::PushError;
+use crate::folders::remove_tree;
+
+/// The network of a sandbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Network {
+    /// None at all.
+    None,
+    /// Other machines, by `slirp4netns`. Neither this machine's loopback addresses nor a cloud's metadata service are reached.
+    Outside,
+    /// That of this machine.
+    Host,
+}
+
+/// The settings that all sandboxes of an endpoint share.
+#[derive(Debug, Clone)]
+pub struct SandboxSettings {
+    /// The program `icefield`, which is [`Sandbox::PROGRAM`] inside. With the argument [`Sandbox::ENTRY`], it must call
+    /// [`enter_sandbox`].
+    pub program: PathBuf,
+    /// The value of `PATH` outside.
+    pub search_path: OsString,
+    /// The network of builds that need one.
+    pub network: Network,
+    /// Further files and folders that can be read inside, under the same paths.
+    pub readable: Vec<PathBuf>,
+    /// Further environment variables.
+    pub variables: Vec<(String, OsString)>,
+}
+
+/// One run of a program in a sandbox.
+#[derive(Debug, Clone, Copy)]
+pub struct Sandbox<'a> {
+    /// The endpoint's settings.
+    pub settings: &'a SandboxSettings,
+    /// The limits.
+    pub policy: &'a PushPolicy,
+    /// True if it gets the network of the settings.
+    pub is_online: bool,
+    /// The folder that is `/source`.
+    pub source: &'a Path,
+    /// The folder that is `/work`. It is emptied if it grows beyond the limit.
+    pub work: &'a Path,
+    /// The folder that is `/tmp`. It is created.
+    pub scratch: &'a Path,
+    /// The flag that ends it.
+    pub stop: &'a AtomicBool,
+}
+
+impl Sandbox<'_> {
+    /// The path of `icefield` inside.
+    pub const PROGRAM: &'static str = "/icefield";
+    /// The hidden subcommand that is the first process inside.
+    pub const ENTRY: &'static str = "sandbox-entry";
+
+    /// Runs `command` with `input`. `on_line` gets each line of its standard error, and `read` its standard output. Returns the
+    /// result of `read`, and true if the command has succeeded. No process of it is left then.
+    ///
+    /// # Errors
+    /// The sandbox does not start, exceeds a limit or is stopped.
+    pub fn run<T: Send>(
+        &self,
+        command: &[OsString],
+        input: &[u8],
+        on_line: &(dyn Fn(&str) + Sync),
+        read: impl FnOnce(&mut dyn Read) -> T + Send,
+    ) -> Result<(T, bool), PushError> {
+        let network = if self.is_online { self.settings.network } else { Network::None };
+        let mut bubblewrap = layout::command(self, network)?;
+        bubblewrap.args([Self::PROGRAM, Self::ENTRY]).args(entry::arguments(self.policy, network)).args(command);
+        let spawned = bubblewrap.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let missing = |error| PushError::NoSandbox(format!("bwrap (Debian: apt install bubblewrap): {error}"));
+        let mut outer = Killed(spawned.map_err(missing)?);
+        let (Some(mut stdin), Some(mut stdout), Some(mut stderr)) =
+            (outer.0.stdin.take(), outer.0.stdout.take(), outer.0.stderr.take())
+        else {
+            return Err(io::Error::other("bwrap has no pipes").into());
+        };
+        if stdout.read_exact(&mut [0]).is_err() {
+            let mut reason = String::new();
+            stderr.read_to_string(&mut reason)?;
+            return Err(PushError::NoSandbox(reason.trim().to_owned()));
+        }
+        let first = FirstProcess::below(&outer.0)?;
+        let _network =
+            (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
+        let watchdog = Watchdog::new(self, first.id);
+        let (result, watched) = std::thread::scope(|scope| {
+            // If the program ends without reading, its exit status says so.
+            scope.spawn(move || stdin.write_all(&[0]).and_then(|()| stdin.write_all(input)));
+            scope.spawn(move || pass_lines(stderr, on_line));
+            let reading = scope.spawn(move || read(&mut stdout));
+            let watched = watchdog.watch(scope, &first);
+            first.end();
+            (reading.join(), watched)
+        });
+        if watchdog.is_disk_exceeded() {
+            remove_tree(self.work);
+        }
+        watched?;
+        let result = result.map_err(|_| io::Error::other("the build's result cannot be read"))?;
+        Ok((result, outer.0.wait()?.success()))
+    }
+}
+
+/// Passes on the lines of a build, up to a limit. A build that writes more goes on unseen.
+fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
+    const LONGEST: u64 = 4 << 10;
+    const MOST: u64 = 16 << 20;
+    let (mut reader, mut line) = (BufReader::new(stderr).take(MOST), Vec::new());
+    while reader.by_ref().take(LONGEST).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
+        on_line(String::from_utf8_lossy(&line).trim_end());
+        line.clear();
+    }
+    // The pipe ends with the sandbox.
+    let _ = io::copy(&mut reader.into_inner(), &mut io::sink());
+}
+
+/// Gives the network namespace of a process its way out.
+fn connect(process: i32, search_path: &OsString) -> Result<(Killed, io::PipeWriter), PushError> {
+    let ((mut ready, signals), (ends, alive)) = (io::pipe()?, io::pipe()?);
+    let mut command = Command::new("slirp4netns");
+    // Its standard input and output serve as the two pipes, so that it ends even if this process is killed.
+    command.args([
+        "--configure",
+        "--mtu=65520",
+        "--disable-host-loopback",
+        "--enable-seccomp",
+        "--ready-fd=0",
+        "--exit-fd=1",
+    ]);
+    command.args([&process.to_string(), "tap0"]).env_clear().env("PATH", search_path);
+    let spawned = command.stdin(signals).stdout(ends).stderr(Stdio::null()).spawn();
+    drop(command);
+    let failed = |error| {
+        PushError::NoSandbox(format!("slirp4netns (Debian: apt install slirp4netns) gives it no network: {error}"))
+    };
+    let child = Killed(spawned.map_err(failed)?);
+    ready.read_exact(&mut [0]).map_err(failed)?;
+    Ok((child, alive))
+}
+
+/// A child process that is killed when this value is dropped.
+struct Killed(Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The process with the number 1 inside. It ends only after all others.
+struct FirstProcess {
+    id: i32,
+    handle: OwnedFd,
+}
+
+impl FirstProcess {
+    fn below(outer: &Child) -> io::Result<Self> {
+        let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", outer.id()))?;
+        let id: i32 = children.trim().parse().map_err(io::Error::other)?;
+        let process = Pid::from_raw(id).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Self { id, handle: pidfd_open(process, PidfdFlags::empty())? })
+    }
+
+    /// Returns true if it has ended, and waits for that for at most `milliseconds`.
+    fn has_ended(&self, milliseconds: i64) -> bool {
+        let limit = rustix::time::Timespec { tv_sec: 0, tv_nsec: milliseconds * 1_000_000 };
+        poll(&mut [PollFd::new(&self.handle, PollFlags::IN)], Some(&limit)).is_ok_and(|ready| ready > 0)
+    }
+
+    fn end(&self) {
+        // It may have ended by itself.
+        let _ = pidfd_send_signal(&self.handle, Signal::KILL);
+        while !self.has_ended(100) {}
+    }
+}

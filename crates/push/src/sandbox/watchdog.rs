@@ -1,0 +1,114 @@
+//! Measures a sandbox from outside, and ends it at a limit.
+//!
+//! Control groups and disk quotas would be exact, but need privileges and file systems that not every server has.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::Scope;
+use std::time::Instant;
+
+use icefield_spec::Millis;
+use procfs::Current as _;
+
+use super::{FirstProcess, Sandbox};
+use crate::PushError;
+
+/// The time between two measurements of memory and processes, in milliseconds.
+const INTERVAL: i64 = 50;
+/// The free memory and disk space of the machine, in bytes, below which no build goes on. This also ends a build that hides what
+/// it uses, in a file system in memory or in deleted files.
+const MEMORY_RESERVE: u64 = 128 << 20;
+const DISK_RESERVE: u64 = 512 << 20;
+
+pub(super) struct Watchdog<'a> {
+    sandbox: &'a Sandbox<'a>,
+    /// The sandbox's own `/proc`.
+    processes: PathBuf,
+    is_disk_exceeded: AtomicBool,
+}
+
+impl<'a> Watchdog<'a> {
+    pub(super) fn new(sandbox: &'a Sandbox<'a>, first: i32) -> Self {
+        Self { sandbox, processes: format!("/proc/{first}/root/proc").into(), is_disk_exceeded: AtomicBool::new(false) }
+    }
+
+    pub(super) fn is_disk_exceeded(&self) -> bool {
+        self.is_disk_exceeded.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the sandbox has ended by itself. Returns an error as soon as it must be ended.
+    pub(super) fn watch<'s>(&'s self, scope: &'s Scope<'s, '_>, first: &'s FirstProcess) -> Result<(), PushError> {
+        // Measuring a large Nix store takes seconds, which the other limits must not wait for.
+        scope.spawn(|| {
+            while !first.has_ended(500) && !self.is_disk_exceeded() {
+                self.measure_disk(|| first.has_ended(0));
+            }
+        });
+        let (start, policy) = (Instant::now(), self.sandbox.policy);
+        loop {
+            let has_ended = first.has_ended(INTERVAL);
+            // Otherwise many short builds could fill the disk.
+            if has_ended {
+                self.measure_disk(|| false);
+            }
+            let (memory, threads) = self.usage();
+            let exceeded = if self.sandbox.stop.load(Ordering::Relaxed) {
+                return Err(PushError::Cancelled);
+            } else if self.is_disk_exceeded() {
+                format!("it needs more than {} of disk space (build_disk)", policy.build_disk)
+            } else if has_ended {
+                return Ok(());
+            } else if Millis::from(start.elapsed()) > policy.build_time {
+                format!("it takes longer than {} (build_time)", policy.build_time)
+            } else if memory > policy.build_memory.get() {
+                format!("it needs more than {} of memory (build_memory)", policy.build_memory)
+            } else if threads > policy.build_processes.into() {
+                format!("it has more than {} processes and threads (build_processes)", policy.build_processes)
+            } else if let Some(resource) = self.scarce() {
+                format!("the server is running out of {resource}")
+            } else {
+                continue;
+            };
+            return Err(PushError::Limit(exceeded));
+        }
+    }
+
+    /// Returns the bytes of memory and the number of threads of all processes.
+    fn usage(&self) -> (u64, u64) {
+        let processes = procfs::process::all_processes_with_root(&self.processes).into_iter().flatten();
+        processes.filter_map(|process| process.ok()?.status().ok()).fold((0, 0), |(memory, threads), status| {
+            let kibibytes: u64 = [status.rssanon, status.rssshmem, status.vmswap].into_iter().flatten().sum();
+            (memory + (kibibytes << 10), threads + status.threads)
+        })
+    }
+
+    /// Returns the resource that the machine has too little of.
+    fn scarce(&self) -> Option<&'static str> {
+        let disk = rustix::fs::statvfs(self.sandbox.work).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let memory = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
+        let is_below = |free: Option<u64>, reserve| free.is_some_and(|free| free < reserve);
+        is_below(disk, DISK_RESERVE).then_some("disk space").or(is_below(memory, MEMORY_RESERVE).then_some("memory"))
+    }
+
+    /// Adds up the files of the sandbox, unless `gives_up` says so on the way.
+    fn measure_disk(&self, gives_up: impl Fn() -> bool) {
+        /// The least that an entry counts, so that the number of files is limited, too.
+        const ENTRY: u64 = 4 << 10;
+        let mut folders: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
+        let mut bytes = 0;
+        while let Some(folder) = folders.pop().filter(|_| !gives_up() && !self.sandbox.stop.load(Ordering::Relaxed)) {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let Ok(found) = entry.metadata() else { continue };
+                bytes += (found.blocks() * 512).max(ENTRY);
+                if found.is_dir() {
+                    folders.push(entry.path());
+                }
+                if bytes > self.sandbox.policy.build_disk.get() {
+                    return self.is_disk_exceeded.store(true, Ordering::Relaxed);
+                }
+            }
+        }
+    }
+}

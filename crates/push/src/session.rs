@@ -1,0 +1,263 @@
+//! The process that answers one request, with the rights of the user who has sent it.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use icefield_api::{GitUser, Turn};
+use icefield_client::{Client, ClientError, Http};
+use icefield_spec::{DeclarationName, Name, RepositoryName};
+use rustix::event::{PollFd, PollFlags, poll};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use crate::{Folders, Git, PushError};
+
+/// The order that an endpoint leaves in the folder of a session.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Ticket {
+    /// The user; `None` for the developer of a cluster without users, and for a round, whose user is in the cluster's state.
+    pub user: Option<GitUser>,
+    /// The request.
+    pub task: Task,
+}
+
+impl Ticket {
+    /// The name of its file.
+    pub(crate) const FILE: &str = "ticket.json";
+}
+
+/// The kinds of requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    /// A push or a fetch.
+    Git(GitRequest),
+    /// Any other command by SSH, as words.
+    Command(Vec<String>),
+    /// A round of a followed branch, which the endpoint has claimed.
+    Round {
+        /// The declaration; `None` for the fleet's.
+        declaration: Option<DeclarationName>,
+        /// The id of the turn.
+        turn: u64,
+    },
+}
+
+/// A push or a fetch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GitRequest {
+    /// The direction.
+    pub service: GitService,
+    /// The repository's path as the client has written it: `/shop.git`.
+    pub path: String,
+    /// The part of the exchange.
+    pub phase: GitPhase,
+    /// True if the client asks for version 2 of the protocol.
+    pub version_2: bool,
+}
+
+/// The direction of a [`GitRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GitService {
+    /// `git push`.
+    Receive,
+    /// `git fetch`.
+    Upload,
+}
+
+/// The part of an exchange that one request has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GitPhase {
+    /// All of it, as by SSH.
+    Whole,
+    /// The list of branches, which is the first request by HTTP.
+    Advertise,
+    /// The rest, by HTTP.
+    Answer {
+        /// True if the request's body is compressed.
+        gzip: bool,
+    },
+}
+
+impl GitService {
+    /// Returns the service that git calls `name`.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        [Self::Receive, Self::Upload].into_iter().find(|service| service.name() == name)
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Receive => "git-receive-pack",
+            Self::Upload => "git-upload-pack",
+        }
+    }
+}
+
+impl Task {
+    /// Parses the command of an SSH client. No shell ever sees it.
+    pub(crate) fn of_command(line: &str, version_2: bool) -> Self {
+        let words = shlex::split(line).unwrap_or_else(|| vec![line.to_owned()]);
+        match (words.first().and_then(|first| GitService::named(first)), &words[..]) {
+            (Some(service), [_, path]) => {
+                Self::Git(GitRequest { service, path: path.clone(), phase: GitPhase::Whole, version_2 })
+            }
+            _ => Self::Command(words),
+        }
+    }
+}
+
+impl GitRequest {
+    /// Returns the repository that the path names.
+    pub(crate) fn repository(&self) -> Result<RepositoryName, PushError> {
+        let path = self.path.trim_matches('/');
+        let name = path.strip_suffix(".git").unwrap_or(path).parse();
+        name.map_err(|error| PushError::refused(format!("a repository is called NAMESPACE or NAMESPACE/NAME; {error}")))
+    }
+}
+
+/// The connections to the cluster with a server's identity.
+#[derive(Debug, Clone)]
+pub struct Connections {
+    /// The HTTP client.
+    pub http: Http,
+    /// The URLs of the servers.
+    pub servers: Vec<String>,
+}
+
+impl Connections {
+    /// Returns a client with the rights of `user`; without one, with those of the server.
+    pub fn client(&self, user: Option<&Name>) -> Client {
+        let client = Client::over(self.http.clone(), self.servers.clone());
+        match user {
+            Some(user) => client.with_token(&format!("{}{user}", GitUser::ACTING)),
+            None => client,
+        }
+    }
+}
+
+/// Everything that the process of one request has.
+#[derive(Debug)]
+pub struct Session {
+    /// The order.
+    pub ticket: Ticket,
+    /// The connections to the cluster.
+    pub connections: Connections,
+    /// A client with the user's rights.
+    pub client: Client,
+    /// The endpoint's folders.
+    pub folders: Folders,
+    /// Set when the work is to end: the client has gone, or a lease is lost.
+    pub stop: Arc<AtomicBool>,
+    /// The temporary folder, which the endpoint removes afterwards.
+    folder: PathBuf,
+    search_path: OsString,
+    runtime: Runtime,
+}
+
+impl Session {
+    /// Reads the ticket in `folder`. `search_path` is the value of `PATH` for git.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn open(folder: &Path, folders: Folders, connections: Connections, search_path: OsString) -> io::Result<Self> {
+        let ticket: Ticket = serde_json::from_slice(&std::fs::read(folder.join(Ticket::FILE))?)?;
+        // Builds run as other users, who must read the files. The folders above keep everybody else out.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        let client = connections.client(ticket.user.as_ref().map(|user| &user.name));
+        // The thread renews leases while this one waits for git or for a build.
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        Ok(Self {
+            ticket,
+            connections,
+            client,
+            folders,
+            stop: Arc::default(),
+            folder: folder.to_owned(),
+            search_path,
+            runtime,
+        })
+    }
+
+    /// Waits for a request to the cluster.
+    pub fn wait<T>(&self, request: impl Future<Output = T>) -> T {
+        self.runtime.block_on(request)
+    }
+
+    /// Returns a path in the session's temporary folder that nothing has yet.
+    pub fn new_path(&self, kind: &str) -> PathBuf {
+        let paths = (0..).map(|number| self.folder.join(format!("{kind}-{number}")));
+        paths.into_iter().find(|path| path.symlink_metadata().is_err()).unwrap_or_default()
+    }
+
+    /// Returns the folder of the session's packages.
+    pub fn packages(&self) -> PathBuf {
+        self.folder.join("packages")
+    }
+
+    pub(crate) fn new_repository(&self) -> io::Result<Git> {
+        Git::create(self.new_path("repository"), self.search_path.clone())
+    }
+
+    /// Returns true if the user may see what belongs to `team`.
+    pub fn is_of(&self, team: &str) -> bool {
+        self.ticket.user.as_ref().is_none_or(|user| user.namespaces.is_empty() || user.namespaces.contains(team))
+    }
+
+    /// Calls `then` on another thread when nobody reads standard output any more.
+    pub fn on_hang_up(then: impl FnOnce() + Send + 'static) {
+        std::thread::spawn(move || {
+            let output = io::stdout();
+            while poll(&mut [PollFd::new(&output, PollFlags::empty())], None) == Err(rustix::io::Errno::INTR) {}
+            then();
+        });
+    }
+
+    /// Renews a lease in the background by calling `renew`, until the returned value is dropped.
+    pub fn keep_lease<F>(&self, renew: impl Fn() -> F + Send + 'static) -> Lease
+    where
+        F: Future<Output = Result<(), ClientError>> + Send,
+    {
+        let (stop, is_lost) = (Arc::clone(&self.stop), Arc::new(AtomicBool::new(false)));
+        let lost = Arc::clone(&is_lost);
+        let task = self.runtime.spawn(async move {
+            let length = Turn::LEASE.duration();
+            let mut renewed = Instant::now();
+            while renewed.elapsed() < length {
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                let asked = Instant::now();
+                match tokio::time::timeout(length.saturating_sub(renewed.elapsed()), renew()).await {
+                    Ok(Ok(())) => renewed = asked,
+                    Ok(Err(error)) if error.is_passing() => {}
+                    _ => break,
+                }
+            }
+            lost.store(true, Ordering::Relaxed);
+            stop.store(true, Ordering::Relaxed);
+        });
+        Lease { task, is_lost }
+    }
+}
+
+/// A lease that is being renewed.
+#[derive(Debug)]
+pub struct Lease {
+    task: JoinHandle<()>,
+    is_lost: Arc<AtomicBool>,
+}
+
+impl Lease {
+    /// Returns true if somebody else may have the turn by now.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

@@ -1,0 +1,211 @@
+//! The limits of a commit's files, which are checked before any is written.
+//!
+//! Ten folders that each contain the next one ten times are 832 bytes in a pack, and 10^10 files on a disk. So each folder is
+//! read once, and its count is reused.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+
+use data_encoding::HEXLOWER;
+use icefield_api::CommitId;
+
+use crate::git::run;
+use crate::{Git, PushError};
+
+/// The most files and folders.
+const ENTRIES: u64 = 200_000;
+/// The most bytes in all files.
+const BYTES: u64 = 1 << 30;
+/// The most bytes in all paths.
+const PATHS: u64 = 32 << 20;
+/// The most folders within each other.
+const DEPTH: usize = 64;
+/// The most links that Linux follows in one path, and the longest target of one.
+const HOPS: usize = 40;
+const TARGET: u64 = 1_024;
+/// The most links.
+const LINKS: usize = 10_000;
+
+/// Refuses a commit whose files must not be written to a server's disk.
+pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
+    let mut objects = ObjectReader::start(git)?;
+    count(&mut objects, &format!("{commit}^{{tree}}"), 0, &mut HashMap::new())?;
+    let listing = run(git.command(["ls-tree", "-r", "-l", "-z", commit.as_str()]), &[], "list the files")?;
+    let (mut bytes, mut links) = (0_u64, BTreeMap::new());
+    for (facts, path) in listing.split('\0').filter_map(|line| line.split_once('\t')) {
+        let [mode, _, id, size] = facts.split_whitespace().collect::<Vec<_>>()[..] else { return Err(damaged()) };
+        if mode == "160000" {
+            return Err(PushError::refused(format!(
+                "{path} is a submodule; commit its files, or name them with fetch()"
+            )));
+        }
+        let size: u64 = size.parse().map_err(|_| damaged())?;
+        bytes += size;
+        if bytes > BYTES {
+            return Err(PushError::refused(format!("its files have more than {} MiB together", BYTES >> 20)));
+        }
+        if mode == "120000" {
+            // Names that are not UTF-8 could look equal here, and differ on the disk.
+            let target = String::from_utf8(objects.read(id, TARGET)?).ok().filter(|_| !path.contains('\u{fffd}'));
+            links.insert(path, target.ok_or_else(|| PushError::refused(format!("the link {path} is not UTF-8")))?);
+        }
+        if links.len() > LINKS {
+            return Err(PushError::refused(format!("it has more than {LINKS} symbolic links")));
+        }
+    }
+    match links.iter().find(|(path, _)| leads_out(path, &links)) {
+        Some((path, target)) => {
+            Err(PushError::refused(format!("the link {path} → {target} leads out of the repository")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The contents of a folder, with all folders in it.
+#[derive(Debug, Clone, Copy, Default)]
+struct Extent {
+    entries: u64,
+    /// The bytes of the paths of all entries.
+    paths: u64,
+    depth: usize,
+}
+
+/// Returns the extent of the folder `id`, which is `above` folders deep.
+fn count(
+    objects: &mut ObjectReader,
+    id: &str,
+    above: usize,
+    known: &mut HashMap<String, Extent>,
+) -> Result<Extent, PushError> {
+    let too_deep = || PushError::refused(format!("it has more than {DEPTH} folders within each other"));
+    if let Some(extent) = known.get(id) {
+        return if above + extent.depth > DEPTH { Err(too_deep()) } else { Ok(*extent) };
+    }
+    if above > DEPTH {
+        return Err(too_deep());
+    }
+    let tree = objects.read(id, PATHS.saturating_sub(objects.bytes))?;
+    let (mut rest, mut extent) = (&tree[..], Extent::default());
+    while !rest.is_empty() {
+        // An entry is a mode in octal, a space, a name, a zero byte and a hash.
+        let end = rest.iter().position(|byte| *byte == 0).ok_or_else(damaged)?;
+        let (head, hash) = (String::from_utf8_lossy(&rest[..end]), rest.get(end + 1..end + 21).ok_or_else(damaged)?);
+        let (mode, name) = head.split_once(' ').ok_or_else(damaged)?;
+        if matches!(name, "" | "." | "..") || name.eq_ignore_ascii_case(".git") || name.contains('/') {
+            return Err(PushError::refused(format!("it has a file called {name:?}")));
+        }
+        let is_folder = u32::from_str_radix(mode, 8).map_err(|_| damaged())? & 0o170_000 == 0o040_000;
+        let inner =
+            if is_folder { count(objects, &HEXLOWER.encode(hash), above + 1, known)? } else { Extent::default() };
+        extent.entries += 1 + inner.entries;
+        extent.paths += (1 + inner.entries) * (name.len() as u64 + 1) + inner.paths;
+        extent.depth = extent.depth.max(inner.depth + usize::from(is_folder));
+        if extent.entries > ENTRIES || extent.paths > PATHS {
+            let most = PATHS >> 20;
+            return Err(PushError::refused(format!(
+                "its tree explodes: it has more than {ENTRIES} files, or {most} MiB of paths"
+            )));
+        }
+        rest = &rest[end + 21..];
+    }
+    known.insert(id.to_owned(), extent);
+    Ok(extent)
+}
+
+/// True if Linux would leave the repository while it resolves `path`. A loop of links leads nowhere.
+fn leads_out(path: &str, links: &BTreeMap<&str, String>) -> bool {
+    let mut left: VecDeque<&str> = path.split('/').collect();
+    let (mut at, mut hops) = (String::new(), 0);
+    while let Some(part) = left.pop_front() {
+        let parent = at.rfind('/');
+        match part {
+            "" | "." => {}
+            ".." => match parent {
+                Some(parent) => at.truncate(parent),
+                None => return true,
+            },
+            name => {
+                let before = at.len();
+                at.extend(["/", name]);
+                let Some(target) = links.get(&at[1..]) else { continue };
+                hops += 1;
+                if target.starts_with('/') || hops > HOPS {
+                    return hops <= HOPS;
+                }
+                at.truncate(before);
+                target.rsplit('/').for_each(|part| left.push_front(part));
+            }
+        }
+    }
+    false
+}
+
+fn damaged() -> PushError {
+    PushError::refused("an object of the commit is missing or damaged")
+}
+
+/// A `git cat-file --batch` that answers one question after the other.
+struct ObjectReader {
+    child: Child,
+    questions: ChildStdin,
+    answers: BufReader<ChildStdout>,
+    /// The bytes of all objects that were read.
+    bytes: u64,
+}
+
+impl ObjectReader {
+    fn start(git: &Git) -> Result<Self, PushError> {
+        let mut command = git.command(["cat-file", "--batch=%(objectsize)"]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let (questions, answers) = child.stdin.take().zip(child.stdout.take()).ok_or_else(damaged)?;
+        Ok(Self { child, questions, answers: BufReader::new(answers), bytes: 0 })
+    }
+
+    /// Returns the content of an object, which may have at most `largest` bytes.
+    fn read(&mut self, id: &str, largest: u64) -> Result<Vec<u8>, PushError> {
+        self.questions.write_all(format!("{id}\n").as_bytes())?;
+        let mut size = String::new();
+        self.answers.read_line(&mut size)?;
+        let size: u64 = size.trim().parse().map_err(|_| damaged())?;
+        if size > largest {
+            return Err(PushError::refused("a folder or the target of a link is too large"));
+        }
+        self.bytes += size;
+        // A line end follows the content.
+        let mut content = vec![0; size as usize + 1];
+        self.answers.read_exact(&mut content)?;
+        content.pop();
+        Ok(content)
+    }
+}
+
+impl Drop for ObjectReader {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_are_resolved_as_linux_does() {
+        let links = [
+            ("inside", "a/b", false),
+            ("a/up", "..", false),
+            ("loop", "loop/..", false),
+            ("absolute", "/etc/passwd", true),
+            ("a/out", "../../x", true),
+            ("through", "a/up/..", true),
+            ("back", "../source/x", true),
+        ];
+        let all = links.iter().map(|(path, target, _)| (*path, (*target).to_owned())).collect();
+        for (path, _, expected) in links {
+            assert_eq!(leads_out(path, &all), expected, "{path}");
+        }
+    }
+}

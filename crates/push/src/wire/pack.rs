@@ -1,0 +1,236 @@
+//! The limits of a pack, which are checked while it arrives. The format is that of `gitformat-pack(5)`.
+//!
+//! A few bytes of a pack can stand for gigabytes, by compression or by deltas that copy their base again and again. Each entry
+//! says how large it becomes, so such a pack is refused before git spends any time or memory on it.
+
+use std::io::{self, BufRead, Write};
+
+use flate2::{Decompress, FlushDecompress, Status};
+use icefield_spec::Bytes;
+
+use crate::PushError;
+
+/// The most objects in a pack. Git keeps a few hundred bytes of memory for each.
+const OBJECTS: u32 = 1_000_000;
+/// The largest file, in bytes. Git reads it as a stream.
+const FILE: u64 = 512 << 20;
+/// The largest object that git has in memory as a whole, in bytes: a delta, its base and its result.
+const DELTA: u64 = 100 << 20;
+/// The largest commit, tree or tag, in bytes.
+const METADATA: u64 = 16 << 20;
+
+/// A limit on the bytes that the received ones may become: an allowance, a factor, and a ceiling.
+struct Budget(u64, u64, u64);
+
+/// The limit for decompression. Source code shrinks to a fifth, and zeros to a thousandth.
+const INFLATED: Budget = Budget(100 << 20, 100, 8 << 30);
+/// The limit for the results of deltas. A long history of large files stands for a few hundred times its pack.
+const PATCHED: Budget = Budget(1 << 30, 500, 32 << 30);
+
+impl Budget {
+    fn allows(&self, expanded: u64, received: u64) -> bool {
+        expanded <= self.0.saturating_add(received.saturating_mul(self.1)).min(self.2)
+    }
+}
+
+/// Copies one pack of at most `largest` bytes from `input` to `output`, and reads no further. Returns its number of objects.
+pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, largest: Bytes) -> Result<u32, PushError> {
+    let (inflater, buffer) = (Decompress::new(true), vec![0; 64 << 10]);
+    let mut reader = PackReader { input, output, largest, received: 0, inflated: 0, patched: 0, inflater, buffer };
+    if reader.bytes::<8>()? != *b"PACK\0\0\0\x02" {
+        return Err(damaged());
+    }
+    let objects = u32::from_be_bytes(reader.bytes()?);
+    if objects > OBJECTS {
+        return Err(PushError::refused(format!("a push has at most {OBJECTS} objects, and this one has {objects}")));
+    }
+    for _ in 0..objects {
+        reader.entry()?;
+    }
+    reader.bytes::<20>()?;
+    Ok(objects)
+}
+
+struct PackReader<'a> {
+    input: &'a mut dyn BufRead,
+    output: &'a mut dyn Write,
+    largest: Bytes,
+    /// The bytes so far: as received, after decompression, and as the results of deltas.
+    received: u64,
+    inflated: u64,
+    patched: u64,
+    inflater: Decompress,
+    buffer: Vec<u8>,
+}
+
+impl PackReader<'_> {
+    fn entry(&mut self) -> Result<(), PushError> {
+        const BLOB: u8 = 3;
+        const OFFSET_DELTA: u8 = 6;
+        const NAMED_DELTA: u8 = 7;
+        let [first] = self.bytes()?;
+        let kind = first >> 4 & 7;
+        let rest = if first & 0x80 == 0 { 0 } else { number(|| Ok(self.bytes::<1>()?[0]))? };
+        let size = rest << 4 | u64::from(first & 15);
+        match kind {
+            BLOB => check_size("a file", size, FILE)?,
+            OFFSET_DELTA => number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, DELTA))?,
+            NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, DELTA))?,
+            _ => check_size("a commit or a folder", size, METADATA)?,
+        }
+        let start = self.inflate(size)?;
+        if kind >= OFFSET_DELTA {
+            let mut bytes = start.into_iter();
+            let mut next = || number(|| bytes.next().ok_or_else(damaged));
+            let (base, result) = (next()?, next()?);
+            check_size("a file that is sent as a delta", base.max(result), DELTA)?;
+            // Git may have to unpack the base again for each delta.
+            self.patched += base.max(result);
+            if !PATCHED.allows(self.patched, self.received) {
+                return Err(explodes("deltas", self.patched, self.received));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the compressed data of an entry, which must become `size` bytes. Returns the first ones.
+    fn inflate(&mut self, size: u64) -> Result<Vec<u8>, PushError> {
+        /// The bytes of the two sizes at the start of a delta, at most.
+        const START: usize = 16;
+        let mut start = Vec::new();
+        self.inflater.reset(true);
+        loop {
+            let (read, written) = (self.inflater.total_in(), self.inflater.total_out());
+            let available = self.input.fill_buf()?;
+            let status =
+                self.inflater.decompress(available, &mut self.buffer, FlushDecompress::None).map_err(|_| damaged())?;
+            let (read, written) = (self.inflater.total_in() - read, self.inflater.total_out() - written);
+            self.output.write_all(&available[..read as usize])?;
+            self.input.consume(read as usize);
+            self.count(read)?;
+            start.extend(&self.buffer[..(written as usize).min(START - start.len())]);
+            self.inflated += written;
+            if !INFLATED.allows(self.inflated, self.received) {
+                return Err(explodes("files", self.inflated, self.received));
+            }
+            match status {
+                Status::StreamEnd if self.inflater.total_out() == size => return Ok(start),
+                Status::Ok | Status::BufError if read + written > 0 && self.inflater.total_out() <= size => {}
+                _ => return Err(damaged()),
+            }
+        }
+    }
+
+    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], PushError> {
+        let mut bytes = [0; N];
+        self.input.read_exact(&mut bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => damaged(),
+            _ => error.into(),
+        })?;
+        self.output.write_all(&bytes)?;
+        self.count(N as u64).map(|()| bytes)
+    }
+
+    fn count(&mut self, bytes: u64) -> Result<(), PushError> {
+        self.received += bytes;
+        match self.received <= self.largest.get() {
+            true => Ok(()),
+            false => Err(PushError::refused(format!("this push has more than {}, which is your quota", self.largest))),
+        }
+    }
+}
+
+/// Reads a number of at most 56 bits, seven to a byte with the lowest first.
+fn number(mut next: impl FnMut() -> Result<u8, PushError>) -> Result<u64, PushError> {
+    let mut number = 0;
+    for shift in (0..56).step_by(7) {
+        let byte = next()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Ok(number);
+        }
+    }
+    Err(damaged())
+}
+
+fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
+    match size <= limit {
+        true => Ok(()),
+        false => Err(PushError::refused(format!(
+            "{what} has {} MiB, and may have at most {} MiB",
+            size.div_ceil(1 << 20),
+            limit >> 20
+        ))),
+    }
+}
+
+fn explodes(what: &str, expanded: u64, received: u64) -> PushError {
+    PushError::refused(format!(
+        "its {what} explode: {} KiB become more than {} MiB",
+        received.div_ceil(1 << 10),
+        expanded >> 20
+    ))
+}
+
+fn damaged() -> PushError {
+    PushError::refused("the pack is damaged, or has broken off")
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::Compression;
+    use flate2::write::ZlibEncoder;
+
+    use super::*;
+
+    fn encoded(mut number: u64) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        while number > 0x7f {
+            bytes.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        [bytes, vec![number as u8]].concat()
+    }
+
+    fn entry(kind: u8, size: u64, base: &[u8], data: &[u8]) -> Vec<u8> {
+        let head = [&[0x80 | kind << 4 | size as u8 & 15][..], &encoded(size >> 4), base].concat();
+        let mut encoder = ZlibEncoder::new(head, Compression::default());
+        encoder.write_all(data).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn delta(result: u64) -> Vec<u8> {
+        let data = [encoded(5), encoded(result)].concat();
+        entry(6, data.len() as u64, &[9], &data)
+    }
+
+    fn pack(entries: &[Vec<u8>]) -> Vec<u8> {
+        [&b"PACK\0\0\0\x02"[..], &(entries.len() as u32).to_be_bytes(), &entries.concat(), &[7; 20]].concat()
+    }
+
+    fn refusal(pack: &[u8]) -> String {
+        copy_pack(&mut &pack[..], &mut io::sink(), Bytes::new(10_000)).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_pack_is_copied_to_its_end_however_it_is_cut_up() {
+        let pack =
+            pack(&[entry(3, 5, &[], b"hello"), entry(3, 0, &[], b""), entry(3, 200_000, &[], &[0; 200_000]), delta(9)]);
+        for piece in [1, 7, 1 << 20] {
+            let (sent, mut copy) = ([&pack[..], b"more"].concat(), Vec::new());
+            let mut input = io::BufReader::with_capacity(piece, &sent[..]);
+            assert_eq!(copy_pack(&mut input, &mut copy, Bytes::new(10_000)).unwrap(), 4);
+            assert_eq!(copy, pack);
+        }
+        (0..pack.len()).for_each(|end| assert!(refusal(&pack[..end]).contains("broken off")));
+    }
+
+    #[test]
+    fn a_pack_that_explodes_is_refused() {
+        assert!(refusal(&pack(&[delta(1 << 40)])).contains("sent as a delta has 1048576 MiB"));
+        assert!(refusal(&pack(&vec![delta(DELTA); 12])).contains("deltas explode"));
+        assert!(refusal(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file has 1024 MiB"));
+        assert!(refusal(&pack(&[entry(3, 1, &[], &[0; 500_000])])).contains("damaged"));
+        assert!(refusal(&pack(&vec![entry(3, 1, &[], b"x"); 2_000])).contains("your quota"));
+    }
+}

@@ -1,0 +1,31 @@
+//! Packets: four hexadecimal digits with the length, themselves included, and then the data.
+
+use std::io::Read;
+
+use crate::PushError;
+
+/// The packet that ends a list.
+pub(crate) const FLUSH: &[u8] = b"0000";
+
+/// The most data in a packet that is sent, in bytes. The protocol allows a little more.
+pub(super) const LARGEST: usize = 60_000;
+
+/// Returns the packet with `data`, which has at most [`LARGEST`] bytes.
+pub(crate) fn packet(data: impl AsRef<[u8]>) -> Vec<u8> {
+    let data = data.as_ref();
+    [format!("{:04x}", data.len() + 4).as_bytes(), data].concat()
+}
+
+/// Reads a packet as a line of text without its end; `None` for [`FLUSH`].
+pub(super) fn read_line(input: &mut dyn Read) -> Result<Option<String>, PushError> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let length = std::str::from_utf8(&length).ok().and_then(|digits| usize::from_str_radix(digits, 16).ok());
+    let mut data = match length {
+        Some(0) => return Ok(None),
+        Some(length @ 4..) => vec![0; length - 4],
+        _ => return Err(PushError::refused("this is not git's protocol")),
+    };
+    input.read_exact(&mut data)?;
+    Ok(Some(String::from_utf8_lossy(data.strip_suffix(b"\n").unwrap_or(&data)).into_owned()))
+}

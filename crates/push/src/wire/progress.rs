@@ -1,0 +1,66 @@
+use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::packet::{FLUSH, LARGEST, packet};
+
+/// The interval of empty packets. They keep proxies from closing the connection, and fail soon after the client has gone.
+const KEEP_ALIVE: Duration = Duration::from_millis(200);
+
+const REPORT: u8 = 1;
+const MESSAGES: u8 = 2;
+
+/// The answer to a push on standard output: lines that git shows after `remote:`, and at last the verdicts.
+#[derive(Debug, Clone)]
+pub struct Progress {
+    /// True if the client takes lines beside the verdicts.
+    has_bands: bool,
+    /// True once the verdicts are sent. Locked while something is written.
+    is_finished: Arc<Mutex<bool>>,
+    /// Set when the client has gone.
+    stop: Arc<AtomicBool>,
+}
+
+impl Progress {
+    /// Begins the answer.
+    pub(crate) fn start(has_bands: bool, stop: Arc<AtomicBool>) -> Self {
+        let progress = Self { has_bands, is_finished: Arc::default(), stop };
+        let alive = progress.clone();
+        std::thread::spawn(move || {
+            while alive.has_bands && !alive.stop.load(Ordering::Relaxed) {
+                std::thread::sleep(KEEP_ALIVE);
+                alive.write(&packet([REPORT]), false);
+            }
+        });
+        progress
+    }
+
+    /// Shows text to the pusher. It must not contain control characters of strangers.
+    pub fn say(&self, text: &str) {
+        if self.has_bands {
+            self.write(&in_band(MESSAGES, format!("{}\n", text.trim_end()).as_bytes()), false);
+        }
+    }
+
+    /// Sends the verdicts, which end the answer.
+    pub(crate) fn finish(&self, report: &[u8]) {
+        match self.has_bands {
+            true => self.write(&[&in_band(REPORT, report), FLUSH].concat(), true),
+            false => self.write(report, true),
+        }
+    }
+
+    fn write(&self, bytes: &[u8], is_last: bool) {
+        let mut is_finished = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = io::stdout().lock();
+        if !*is_finished && output.write_all(bytes).and_then(|()| output.flush()).is_err() {
+            self.stop.store(true, Ordering::Relaxed);
+        }
+        *is_finished |= is_last;
+    }
+}
+
+fn in_band(band: u8, data: &[u8]) -> Vec<u8> {
+    data.chunks(LARGEST - 1).flat_map(|part| packet([&[band], part].concat())).collect()
+}

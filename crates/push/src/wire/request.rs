@@ -1,0 +1,171 @@
+//! The list of branches that a server offers, the changes that a client asks for, and the verdicts.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use icefield_api::{BranchName, CommitId, Line, Repository};
+
+use super::packet::{FLUSH, packet, read_line};
+use crate::PushError;
+
+/// The id that stands for no commit.
+const NONE: &str = "0000000000000000000000000000000000000000";
+/// With `no-thin`, a pack needs no other one, so it can be stored as it has arrived.
+const CAPABILITIES: &str =
+    "report-status report-status-v2 delete-refs side-band-64k quiet ofs-delta no-thin push-options object-format=sha1";
+/// The most branches, options and shallow commits of one push, each.
+const MOST: usize = 100;
+
+/// Returns the first message of a server that takes a push.
+pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
+    let mut lines: Vec<String> =
+        repository.branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}")).collect();
+    if lines.is_empty() {
+        lines.push(format!("{NONE} capabilities^{{}}"));
+    }
+    lines[0] += &format!("\0{CAPABILITIES}");
+    lines.extend(repository.shallow.iter().map(|commit| format!("shallow {commit}")));
+    lines.into_iter().flat_map(|line| packet(line + "\n")).chain(FLUSH.iter().copied()).collect()
+}
+
+/// The change of one reference that a client asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RefUpdate {
+    /// The reference as the client has named it: `refs/heads/main`.
+    pub(crate) name: String,
+    /// The commit that the client has seen there.
+    pub(crate) from: Option<CommitId>,
+    /// The new commit; `None` to delete it.
+    pub(crate) to: Option<CommitId>,
+}
+
+impl RefUpdate {
+    /// Returns the branch, or refuses another kind of reference.
+    pub(crate) fn branch(&self) -> Result<BranchName, PushError> {
+        let name =
+            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches are kept here"))?;
+        name.parse().map_err(|error| PushError::refused(format!("{error}")))
+    }
+}
+
+/// The outcome of a [`RefUpdate`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Moved,
+    /// It would have worked, and was only to be tried.
+    Tried,
+    Refused(String),
+}
+
+/// Everything that a client sends before its pack.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct UpdateRequest {
+    pub(crate) updates: Vec<RefUpdate>,
+    /// The commits whose parents the client lacks.
+    pub(crate) shallow: BTreeSet<CommitId>,
+    /// The values of `git push -o`.
+    pub(crate) options: Vec<String>,
+    capabilities: Vec<String>,
+}
+
+impl UpdateRequest {
+    /// Reads a request. It has no updates if the client has nothing to push.
+    pub(crate) fn read(input: &mut dyn Read) -> Result<Self, PushError> {
+        let unreadable = || PushError::refused("this is not a push of a repository with SHA-1 hashes");
+        let too_many = |what| PushError::refused(format!("a push has at most {MOST} {what}"));
+        let commit = |id: &str| if id == NONE { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
+        let mut request = Self::default();
+        let mut shallow = 0;
+        while let Some(line) = read_line(input)? {
+            if let Some(id) = line.strip_prefix("shallow ") {
+                request.shallow.extend(commit(id)?);
+                shallow += 1;
+            } else {
+                let (line, capabilities) = line.split_once('\0').unwrap_or((&line, ""));
+                if request.updates.is_empty() {
+                    request.capabilities = capabilities.split(' ').map(str::to_owned).collect();
+                }
+                let [from, to, name] = line.split(' ').collect::<Vec<_>>()[..] else { return Err(unreadable()) };
+                if name.len() > 1_000 || request.updates.iter().any(|update| update.name == name) {
+                    return Err(unreadable());
+                }
+                request.updates.push(RefUpdate { name: name.to_owned(), from: commit(from)?, to: commit(to)? });
+            }
+            if request.updates.len().max(shallow) > MOST {
+                return Err(too_many("branches, and as many shallow commits"));
+            }
+        }
+        while request.has("push-options")
+            && let Some(option) = read_line(input)?
+        {
+            request.options.push(option);
+            if request.options.len() > MOST {
+                return Err(too_many("options"));
+            }
+        }
+        Ok(request)
+    }
+
+    /// Returns true if the client has asked for a capability.
+    pub(crate) fn has(&self, capability: &str) -> bool {
+        self.capabilities.iter().any(|own| own == capability)
+    }
+
+    /// Returns true if a pack follows.
+    pub(crate) fn has_pack(&self) -> bool {
+        self.updates.iter().any(|update| update.to.is_some())
+    }
+
+    /// Returns the message with a verdict for each update.
+    pub(crate) fn report(&self, verdicts: &[Verdict]) -> Vec<u8> {
+        let mut lines = vec!["unpack ok".to_owned()];
+        for (RefUpdate { name, .. }, verdict) in self.updates.iter().zip(verdicts) {
+            match verdict {
+                Verdict::Moved => lines.push(format!("ok {name}")),
+                // Under another name, git does not take it for the branch's new commit.
+                Verdict::Tried if self.has("report-status-v2") => {
+                    let tried = name.replacen("refs/heads/", "refs/dry-run/", 1);
+                    lines.extend([format!("ok {name}"), format!("option refname {tried}")]);
+                }
+                Verdict::Tried => lines.push(format!("ng {name} it was a dry run")),
+                Verdict::Refused(reason) => {
+                    let reason = Line::from(reason.lines().next().unwrap_or_default().to_owned());
+                    lines.push(format!("ng {name} {}", reason.as_str()));
+                }
+            }
+        }
+        lines.into_iter().flat_map(|line| packet(line + "\n")).chain(FLUSH.iter().copied()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(lines: &[String]) -> Result<UpdateRequest, PushError> {
+        let bytes: Vec<u8> =
+            lines.iter().flat_map(|line| if line.is_empty() { FLUSH.to_vec() } else { packet(line) }).collect();
+        UpdateRequest::read(&mut &bytes[..])
+    }
+
+    #[test]
+    fn a_request_is_read_up_to_its_pack() {
+        let one = "1".repeat(40);
+        let lines =
+            [&format!("shallow {one}"), &format!("{NONE} {one} refs/heads/main\0 push-options"), "", "dry-run\n", ""];
+        let request = read(&lines.map(str::to_owned)).unwrap();
+        assert_eq!((request.options, request.shallow.len()), (vec!["dry-run".to_owned()], 1));
+        assert_eq!(request.updates, [RefUpdate { name: "refs/heads/main".into(), from: None, to: one.parse().ok() }]);
+    }
+
+    #[test]
+    fn a_request_without_end_is_refused() {
+        let one = "1".repeat(40);
+        assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("at most 100"));
+        let branches: Vec<String> = (0..200).map(|number| format!("{NONE} {one} refs/heads/b{number}")).collect();
+        assert!(read(&branches).unwrap_err().to_string().contains("at most 100"));
+        for junk in [&b"0001"[..], b"zzzz", b"ffff", b"0005x"] {
+            assert!(UpdateRequest::read(&mut &junk[..]).is_err());
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The parts of a spec. A cluster runs one spec, which is put together from the fleet's declaration and those of teams.
+//!
+//! The fleet's part has the machines, the namespaces and the policies. Each service, job and log sink belongs to one part:
+//! that of [`Spec::declared_by`], or else the fleet's. Functions name a part by `Option<&DeclarationName>`, where `None` is the
+//! fleet's.
+
+use std::collections::BTreeSet;
+
+use crate::{DeclarationName, Name, Quota, ServiceName, Spec};
+
+impl Spec {
+    /// Returns the names of all services, jobs and log sinks.
+    pub fn workloads(&self) -> BTreeSet<&ServiceName> {
+        self.services.keys().chain(self.jobs.keys()).chain(self.log_sinks.keys()).collect()
+    }
+
+    /// Returns the services, jobs and log sinks alone.
+    pub fn into_workloads(self) -> Self {
+        Self { services: self.services, jobs: self.jobs, log_sinks: self.log_sinks, ..Self::empty(self.cluster) }
+    }
+
+    /// Returns one part.
+    pub fn into_part(mut self, part: Option<&DeclarationName>) -> Self {
+        self.retain_parts(|owner| owner == part);
+        self.declared_by.clear();
+        self.namespaces.retain(|_, quota| quota.team.is_none());
+        if part.is_some() { self.into_workloads() } else { self }
+    }
+
+    /// Returns the spec with `new` in the place of a part. The part takes over what others declare under the same names; see
+    /// [`Self::declared_elsewhere`].
+    pub fn with_part(mut self, part: Option<&DeclarationName>, mut new: Self) -> Self {
+        self.retain_parts(|owner| owner != part);
+        for name in new.workloads() {
+            self.services.remove(name);
+            self.jobs.remove(name);
+            self.log_sinks.remove(name);
+            match part {
+                Some(part) => self.declared_by.insert(name.clone(), part.clone()),
+                None => self.declared_by.remove(name),
+            };
+        }
+        if part.is_none() {
+            new.declared_by = std::mem::take(&mut self.declared_by);
+            std::mem::swap(&mut self, &mut new);
+        }
+        self.services.append(&mut new.services);
+        self.jobs.append(&mut new.jobs);
+        self.log_sinks.append(&mut new.log_sinks);
+        self.imply_namespaces();
+        self
+    }
+
+    /// Returns the names in `new` that another part than `part` declares already, each with that part.
+    pub fn declared_elsewhere<'a>(
+        &'a self,
+        part: Option<&DeclarationName>,
+        new: &Self,
+    ) -> Vec<(&'a ServiceName, Option<&'a DeclarationName>)> {
+        let wanted = new.workloads();
+        let taken = self.workloads().into_iter().filter(|name| wanted.contains(name));
+        taken.map(|name| (name, self.declared_by.get(name))).filter(|(_, owner)| *owner != part).collect()
+    }
+
+    fn retain_parts(&mut self, keeps: impl Fn(Option<&DeclarationName>) -> bool) {
+        let owners = &self.declared_by;
+        self.services.retain(|name, _| keeps(owners.get(name)));
+        self.jobs.retain(|name, _| keeps(owners.get(name)));
+        self.log_sinks.retain(|name, _| keeps(owners.get(name)));
+        self.declared_by.retain(|_, owner| keeps(Some(owner)));
+    }
+
+    /// Adds the namespaces that teams use and the fleet does not declare, and removes those that are no longer used.
+    fn imply_namespaces(&mut self) {
+        self.namespaces.retain(|_, quota| quota.team.is_none());
+        for (name, owner) in &self.declared_by {
+            let team = owner.team();
+            let implied = || Quota { team: Some(team.clone()), ..Quota::default() };
+            let limits = self.namespaces.entry(team.clone()).or_insert_with(implied).clone();
+            if let Some(namespace) = name.namespace().and_then(|namespace| Name::new(namespace).ok()) {
+                self.namespaces.entry(namespace).or_insert(Quota { team: Some(team.clone()), ..limits });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Bytes, Cpu, Run, Service, Unit};
+
+    fn declaring(services: &[&str]) -> Spec {
+        let unit = Unit::new(Run::Exec { command: vec!["serve".into()] }, Cpu::from_millis(1), Bytes::new(1));
+        let mut spec = Spec::empty(Name::new("c").unwrap());
+        for service in services {
+            let name: ServiceName = service.parse().unwrap();
+            let namespace = name.namespace().map(|namespace| Name::new(namespace).unwrap());
+            spec.services.insert(name, Service { namespace, ..Service::new(1, unit.clone()) });
+        }
+        spec
+    }
+
+    fn fleet(replicas: u32, services: &[&str]) -> Spec {
+        let shop = Quota { replicas: Some(replicas), ..Quota::default() };
+        Spec { namespaces: [(Name::new("shop").unwrap(), shop)].into(), ..declaring(services) }
+    }
+
+    #[test]
+    fn each_part_comes_out_as_it_went_in_whatever_the_others_do() {
+        let [shop, staging, bank] = ["shop", "shop@staging", "bank"].map(|name| name.parse().unwrap());
+        let whole = fleet(5, &["dns"])
+            .with_part(Some(&shop), declaring(&["shop/old"]))
+            .with_part(Some(&staging), declaring(&["shop-staging/web"]))
+            .with_part(Some(&bank), declaring(&["bank/vault"]))
+            .with_part(Some(&shop), declaring(&["shop/web"]))
+            .with_part(None, fleet(7, &["shop/db"]));
+        assert_eq!(whole.clone().into_part(None), fleet(7, &["shop/db"]));
+        assert_eq!(whole.clone().into_part(Some(&shop)), declaring(&["shop/web"]));
+        assert_eq!(whole.namespaces["shop-staging"].replicas, Some(7), "an environment has its team's limits");
+        assert_eq!(whole.namespaces["shop-staging"].team.as_ref(), Some(shop.team()));
+        let rest =
+            [&shop, &staging, &bank].into_iter().fold(whole, |rest, part| rest.with_part(Some(part), declaring(&[])));
+        assert_eq!(rest, fleet(7, &["shop/db"]));
+    }
+
+    #[test]
+    fn a_name_belongs_to_one_part() {
+        let shop = "shop".parse().unwrap();
+        let (fleet, new) = (fleet(5, &["shop/db"]), declaring(&["shop/db", "shop/web"]));
+        assert_eq!(fleet.declared_elsewhere(Some(&shop), &new), [(&"shop/db".parse().unwrap(), None)]);
+        let whole = fleet.clone().with_part(Some(&shop), new.clone());
+        assert_eq!(whole.declared_elsewhere(Some(&shop), &new), []);
+        assert_eq!(whole.declared_elsewhere(None, &fleet), [(&"shop/db".parse().unwrap(), Some(&shop))]);
+        assert_eq!(whole.with_part(None, fleet).into_part(Some(&shop)), declaring(&["shop/web"]));
+    }
+}
