@@ -1,6 +1,7 @@
 //! Helpers that the tests of the binary share: a separate home folder, the command as users type it, and real clusters.
 
 pub(crate) mod conformance;
+pub(crate) mod git;
 pub(crate) mod log_server;
 pub(crate) mod secure;
 

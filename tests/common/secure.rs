@@ -102,14 +102,15 @@ impl SecureCluster {
         variables: &BTreeMap<String, String>,
         (from, to): (&Path, &Path),
     ) {
-        let command = self.agent_command(node, more, &format!("mount --bind '{}' '{}'", from.display(), to.display()));
-        self.start_process(node, command, variables);
+        let mut command =
+            self.agent_command(node, more, &format!("mount --bind '{}' '{}'", from.display(), to.display()));
+        self.start_process(node, &mut command, variables);
     }
 
     /// Starts an agent in a mount namespace of its own, after a script whose arguments are the agent's command line.
     pub(crate) fn agent_after(&mut self, node: &str, more: &[&str], script: &str) {
-        let command = self.agent_command(node, more, script);
-        self.start_process(node, command, &BTreeMap::new());
+        let mut command = self.agent_command(node, more, script);
+        self.start_process(node, &mut command, &BTreeMap::new());
     }
 
     fn agent_command(&self, node: &str, more: &[&str], script: &str) -> Command {
@@ -135,10 +136,16 @@ impl SecureCluster {
     fn spawn_in(&mut self, name: &str, arguments: Vec<OsString>, variables: &BTreeMap<String, String>) -> u32 {
         let mut command = self.environment.command();
         command.args(arguments);
-        self.start_process(name, command, variables)
+        self.start_process(name, &mut command, variables)
     }
 
-    fn start_process(&mut self, name: &str, mut command: Command, variables: &BTreeMap<String, String>) -> u32 {
+    /// Starts any program as the process `name`.
+    pub(crate) fn start_process(
+        &mut self,
+        name: &str,
+        command: &mut Command,
+        variables: &BTreeMap<String, String>,
+    ) -> u32 {
         let log = File::options().create(true).append(true).open(self.log(name)).unwrap();
         command.envs(variables).stdout(Stdio::null()).stderr(log);
         let process = command.spawn().unwrap();

@@ -22,6 +22,7 @@ mod nix_evals;
 mod node_kill;
 mod placement;
 mod processes;
+mod push;
 mod raft_writes;
 mod random;
 mod replica_kill;
@@ -249,6 +250,9 @@ enum Figure {
     /// One pool of many machines: goals one evaluation for its image, 1,000 seeds written and 1,000 boots answered each
     /// second on one core, and 2 s from an agent's first start to a ready node
     Machines(machines::MachinesArguments),
+    /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
+    /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
+    Push(push::PushArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise
     Abuse {
@@ -343,6 +347,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             }
             Figure::Drivers(figure) => drivers::run(common, figure),
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
+            Figure::Push(arguments) => print(common, &push::measure(common, arguments).await?),
             Figure::Abuse { requests, seed } => {
                 let abuse = abuse::measure(common, *requests, *seed).await?;
                 print(common, &abuse).and_then(|()| abuse.verdict())

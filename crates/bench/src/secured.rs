@@ -95,6 +95,23 @@ impl Secured {
         Ok(())
     }
 
+    /// Starts the server's git endpoint with SSH at `address`. Returns the process ids of the server and of the endpoint.
+    pub(crate) fn git_endpoint(&mut self, address: &str) -> Result<[u32; 2], Failure> {
+        let mut command = Command::new(&self.binary);
+        command
+            .args(["git", "serve", "--server", &self.url(), "--ssh", address, "--data"])
+            .arg(self.home.path().join("s0"));
+        let endpoint = spawn(command)?;
+        let processes = [self.server.id(), endpoint.id()];
+        self.agents.push(endpoint);
+        Ok(processes)
+    }
+
+    /// Lets the users of services pass through the temporary folder.
+    pub(crate) fn open_to_services(&self) -> Result<(), Failure> {
+        Ok(std::fs::set_permissions(self.home.path(), std::os::unix::fs::PermissionsExt::from_mode(0o711))?)
+    }
+
     /// Writes a file into the temporary folder, and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
         let path = self.home.path().join(name);

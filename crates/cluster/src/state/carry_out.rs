@@ -76,9 +76,7 @@ impl State {
             }
             Command::Declare { declaration, .. } => author.check_team(Some(declaration.name.team())),
             Command::Repository { name, .. } => author.check_team(Some(&name.team)),
-            Command::Follow { request, .. } => {
-                author.check_team(request.declaration.as_ref().map(DeclarationName::team))
-            }
+            Command::Follow { change, .. } => author.check_team(change.declaration.as_ref().map(DeclarationName::team)),
             Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
             Command::Job { job, .. } => self.check_job(job, author),
             Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
@@ -131,7 +129,7 @@ impl State {
             Command::Repository { at, name, by, change } => {
                 self.change_repository(at, name, &by, change).map_err(Into::into)
             }
-            Command::Follow { at, user, request } => self.set_follow(at, user, request).map_err(Into::into),
+            Command::Follow { at, user, change } => self.set_follow(at, user, change).map_err(Into::into),
             Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Register { at, node, address, api, capacity, drivers, plan_schema, started } => {

@@ -12,7 +12,7 @@ use super::expected::{ExpectedState, Outdated};
 use super::{BaseStep, JobStep, Refusal, SecretStep, TroubleStep, TrustStep, VolumeStep};
 
 /// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
-/// server that proposed the command.
+/// server that proposed the command. No field may be called like one of [`super::Proposal`], which they are written beside.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "kebab-case")]
 pub enum Command {
@@ -55,7 +55,7 @@ pub enum Command {
         /// The user with whose rights the branch is applied.
         user: Option<Name>,
         /// The declaration and the branch.
-        request: FollowRequest,
+        change: FollowRequest,
     },
     /// Takes a step of a followed branch's round.
     Round {

@@ -92,7 +92,7 @@ mod tests {
         let follow =
             json!({"url": "https://a.example/r", "branch": "main", "every": "60s", "heal": true, "hook": hook});
         let request = FollowRequest { declaration: None, follow: serde_json::from_value(follow).unwrap() };
-        sample.done(Command::Follow { at: time(0), user: None, request });
+        sample.done(Command::Follow { at: time(0), user: None, change: request });
         let mut works =
             |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Refused(_));
         let claim = |turn| RoundStep::Claim { declaration: None, turn };

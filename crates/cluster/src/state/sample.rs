@@ -84,7 +84,9 @@ impl Sample {
 
     pub(crate) fn command(&mut self, command: impl Into<Proposal>) -> Applied {
         self.version = self.version.next();
-        self.state.apply(self.version, command)
+        // A command that cannot be read from the log would stop every server.
+        let logged = serde_json::to_string(&command.into()).unwrap();
+        self.state.apply(self.version, serde_json::from_str::<Proposal>(&logged).unwrap())
     }
 
     /// Applies a command that must change something.

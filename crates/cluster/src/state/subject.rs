@@ -20,9 +20,9 @@ impl Command {
             } => {
                 Some(format!("repository {name}, branch {branch} {}", to.as_ref().map_or("deleted", |to| to.as_str())))
             }
-            Self::Follow { request, .. } => {
-                let url = request.follow.as_ref().map_or("nothing", |follow| follow.url.as_str());
-                Some(format!("{}, follows {url}", DeclarationName::describe(request.declaration.as_ref())))
+            Self::Follow { change, .. } => {
+                let url = change.follow.as_ref().map_or("nothing", |follow| follow.url.as_str());
+                Some(format!("{}, follows {url}", DeclarationName::describe(change.declaration.as_ref())))
             }
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),
             Self::Volume { step, .. } => Some(match step {

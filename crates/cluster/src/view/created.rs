@@ -27,7 +27,11 @@ pub(super) fn quota(quota: &Quota) -> String {
     let priority = (quota.max_priority != 0).then(|| format!("priorities up to {}", quota.max_priority));
     let others = quota.resources.iter().map(|(resource, most)| format!("{resource} {most}"));
     let limits: Vec<String> = limits.into_iter().flatten().chain(others).chain(priority).collect();
-    if limits.is_empty() { "without limits".into() } else { limits.join(", ") }
+    match &quota.team {
+        _ if limits.is_empty() => "without limits".into(),
+        Some(team) => format!("together with {team}: {}", limits.join(", ")),
+        None => limits.join(", "),
+    }
 }
 
 pub(super) fn service(service: &Service) -> String {

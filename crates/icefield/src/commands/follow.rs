@@ -3,8 +3,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use icefield_api::operations::{ListFollows, SetFollow};
-use icefield_api::{BranchName, Follow, FollowOutcome, FollowRequest, GitUrl};
-use icefield_client::Client;
+use icefield_api::{BranchName, ErrorCode, Follow, FollowOutcome, FollowRequest, GitUrl};
+use icefield_client::{Client, ClientError};
 use icefield_spec::{DeclarationName, Millis, Name, Revision};
 
 use super::apply::{FAILED, UNFINISHED};
@@ -87,9 +87,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowArgs) -> Result<u8, C
         };
         let secret = icefield_push::random_hex()?;
         let request = FollowRequest { declaration, follow: Some(arguments.follow(url, &secret)?) };
-        client.call(SetFollow, [], &request).await.map_err(|error| match request.declaration {
-            None => CommandError::from(error).hint("a team follows a branch with -d NAMESPACE"),
-            Some(_) => error.into(),
+        client.call(SetFollow, [], &request).await.map_err(|error| match &error {
+            ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.declaration.is_none() => {
+                CommandError::new(body.message.clone()).hint("a team follows a branch with -d NAMESPACE")
+            }
+            _ => error.into(),
         })?;
         output::line(&format!("{name} follows {} of {url}", arguments.branch))?;
         output::line(&format!("its webhook is POST /hooks/{secret} at the HTTPS address of any git endpoint"))?;

@@ -73,7 +73,11 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
     let mut spec = match step {
         BuildStep::Evaluate { team, branch, variables } => {
             let is_team = team.is_some();
-            let mut spec = find_source(&folder, team.map(|team| *team), &branch, variables, &policy)?.load()?.spec;
+            let evaluated = find_source(&folder, team.map(|team| *team), &branch, variables, &policy)?.evaluate()?;
+            let mut spec = evaluated
+                .inspect_err(|mistakes| say(mistakes.text.trim_end()))
+                .map_err(|_| CommandError::silent())?
+                .spec;
             customise(&mut spec, policy.customise.as_ref().filter(|_| is_team))?;
             if units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
                 return write(&BuildAnswer { spec, packages: None });

@@ -21,6 +21,7 @@ mod guest;
 mod image;
 mod machines;
 mod microvms;
+mod push;
 mod reboot;
 mod root_images;
 

@@ -25,7 +25,7 @@ sync
 poweroff -f
 "#;
 
-fn cache() -> &'static Path {
+pub(crate) fn cache() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR"))
 }
 

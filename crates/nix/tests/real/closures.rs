@@ -63,3 +63,54 @@ fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link_with_nix() {
     fs::remove_file(&other).unwrap();
     assert!(!collect());
 }
+
+#[test]
+fn only_paths_that_are_named_by_their_contents_are_taken_from_a_stranger_with_nix() {
+    let Some(project) = Project::new("only_paths_that_are_named_by_their_contents") else { return };
+    let built = project.service(nix(json!({"name": "web", "text": derivation("web", "honest")}))).unwrap();
+    let built = [built.to_str().unwrap().parse().unwrap()];
+    let at = |name: &str| project.folder.path().join(name);
+    let import = |paths: &[_], cache: &str| {
+        let own = tempfile::tempdir_in(project.folder.path()).unwrap().keep();
+        let store =
+            format!("local?store={}&real={1}/store&state={1}/state&log={1}/log", at("store").display(), own.display());
+        let nix =
+            icefield_nix::Nix::find(icefield_nix::NixConfig { store: Some(store), ..project.nix.config().clone() })
+                .unwrap();
+        nix.import(paths, &at(cache)).map_err(|error| error.to_string())
+    };
+    let renamed: Vec<_> = project.nix.export(&built, &at("good")).unwrap().into_values().collect();
+    import(&renamed, "good").unwrap();
+
+    project
+        .nix
+        .copy_to(&built, &format!("file://{}?compression=none&store={}", at("usual").display(), at("store").display()))
+        .unwrap();
+    assert!(import(&built, "usual").unwrap_err().contains("signature"));
+
+    // The forger changes a file, and all hashes but the one in the path.
+    let info = fs::read_dir(at("good")).unwrap().map(|entry| entry.unwrap().path()).find_map(|path| {
+        let text = fs::read_to_string(&path).ok()?;
+        let nar = at("good").join(text.lines().find_map(|line| line.strip_prefix("URL: "))?);
+        let place = fs::read(&nar).unwrap().windows(6).position(|bytes| bytes == b"honest")?;
+        Some((path, text, nar, place))
+    });
+    let (info, text, nar, place) = info.unwrap();
+    let hash = || {
+        let output =
+            Command::new("nix-hash").args(["--type", "sha256", "--flat", "--base32"]).arg(&nar).output().unwrap();
+        format!("Hash: sha256:{}", String::from_utf8(output.stdout).unwrap())
+    };
+    let (before, mut bytes) = (hash(), fs::read(&nar).unwrap());
+    bytes[place..place + 6].copy_from_slice(b"forged");
+    fs::write(&nar, bytes).unwrap();
+    fs::write(&info, text.replace(&before, &hash())).unwrap();
+    assert!(import(&renamed, "good").unwrap_err().contains("ca hash mismatch"));
+
+    fs::write(&info, text.replace("URL: nar/", "URL: ../usual/nar/")).unwrap();
+    assert!(import(&renamed, "good").unwrap_err().contains("does not belong"));
+    fs::write(&info, text).unwrap();
+    fs::remove_file(&nar).unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", &nar).unwrap();
+    assert!(import(&renamed, "good").unwrap_err().contains("does not belong"));
+}

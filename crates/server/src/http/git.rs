@@ -144,7 +144,7 @@ pub(crate) async fn set_follow(
         Caller::User { name, .. } => Some(name.clone()),
         _ => None,
     };
-    app.change(&write, Command::Follow { at: app.clock.now(), user, request }).await?;
+    app.change(&write, Command::Follow { at: app.clock.now(), user, change: request }).await?;
     Ok(Json(visible_follows(&app, &*app.group.state().await, &sender)))
 }
 

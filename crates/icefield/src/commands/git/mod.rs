@@ -35,6 +35,8 @@ enum GitCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
+    /// Prints the cluster's certificate authority, which git needs for HTTPS unless the endpoints have a certificate of their own
+    Authority,
     Serve(Box<GitServeArgs>),
     /// Prints the line of authorized_keys for a user's key; it is the AuthorizedKeysCommand of the system's sshd
     Keys(KeyArgs),
@@ -80,6 +82,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             let found = connect::runtime()?.block_on(connect::require(cluster)?.call(ListRepositories, [], &()))?;
             if json.json { output::json(&found) } else { output::print(&render::repositories(&found.repositories)) }
                 .map(|()| 0)
+        }
+        GitCommand::Authority => {
+            let trust = connect::runtime()?.block_on(connect::require(cluster)?.trust())?;
+            output::content(&trust.bundle.to_pem()).map(|()| 0)
         }
         GitCommand::Serve(arguments) => serve::run(cluster, &arguments),
         GitCommand::Keys(arguments) => {
