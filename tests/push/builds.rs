@@ -70,6 +70,8 @@ fn nix_builds_in_a_sandbox_within_its_limits_with_bwrap_with_nix() {
         ("echo main.c:3: no such type; exit 1", "main.c:3: no such type"),
         ("head -c 900000000 /dev/zero | tail -n 1 | sleep 1000", "build_memory"),
         ("head -c 150000000 /dev/zero > big; sleep 1000", "build_disk"),
+        ("exec 7> big; rm big; head -c 150000000 /dev/zero >&7; sleep 1000", "build_disk"),
+        ("for n in $(seq 300); do mkdir far-below-the-rest; cd -P far-below-the-rest; done; sleep 1000", "build_disk"),
         (
             "for n in $(seq 140); do sleep 1000 & done; (for n in $(seq 100); do sleep 1000 & done) || exec sleep 1000",
             "build_processes",

@@ -51,7 +51,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move_with_bwrap() {
         &[&format!("shop · commit {}", &good[..8]), "mark=-one", "shop-feature-x/web/0"],
     );
     cluster.until("it is rolled out", |status| status["services"][1]["rollout"]["state"] == "done");
-    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is as declared"]);
+    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is back at its earlier release"]);
     assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
     assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
 
@@ -87,6 +87,16 @@ fn a_repository_without_a_declaration_gets_one_that_can_be_committed_with_bwrap_
     }
     anna.commit(&[("package.json", r#"{"scripts": {"start": "node ."}, "dependencies": {"express": "5"}}"#)]);
     assert_has(&anna.push("node", "-o dry-run main"), &["npm install && npm start", "+ service node/web"]);
+    let further = anna.push("static/blog", "-o dry-run -o set=colour=red main");
+    assert_has(&further, &["+ service static/blog", "-D colour=red is read by no file"]);
+    for (app, command) in [
+        ("api=FastAPI()", "requirements.txt uvicorn && python3 -m uvicorn"),
+        ("site: Flask = flask.Flask (__name__)", "$$PORT app:site"),
+        ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
+    ] {
+        anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
+        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production is the branch main"]);
+    }
     anna.commit(&[("README", "nothing")]);
     anna.refused("empty", "main", "nothing says how this runs");
     cluster.stop();

@@ -66,6 +66,11 @@ fn no_team_reaches_another_with_bwrap() {
     anna.refused("shop", "main main:staging", "--namespace shop");
     assert_eq!(anna.ssh(&[], "logs shop-staging/web").stdout, "for-staging\n");
 
+    assert_eq!(set("shop-qa-one"), Some(0));
+    let capturing =
+        cluster.environment.run(["token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
+    assert_has(&capturing.stderr, &["shop-qa-one, an environment of shop"]);
+
     anna.commit(&[("icefield.star", &declaring("a"))]);
     anna.refused("shop-eu", "main:other", "may use the namespaces");
     anna.refused("shop", "main:eu main:eu-x", "another team's");
@@ -99,6 +104,31 @@ fn no_team_reaches_another_with_bwrap() {
     );
     cluster.environment.ok(["token", "revoke", "anna"]);
     assert_has(&anna.ssh(&[], "status").stderr, &["Permission denied"]);
+}
+
+#[test]
+fn a_push_whose_endpoint_dies_is_taken_back_with_bwrap() {
+    let mut cluster = cluster("");
+    let [port, _] = endpoint(&mut cluster, "s1");
+    let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
+    let good = anna.commit(&[("icefield.star", &declaring("good"))]);
+    anna.push("shop", "main");
+    let slow = declaring("slow").replace("cpu =", "update = rolling(healthy_for = \"5m\"), cpu =");
+    anna.commit(&[("icefield.star", &slow)]);
+    let mut push = anna.command(&["push", "-q", &anna.url("shop"), "main"]).spawn().unwrap();
+    let runs = |cluster: &SecureCluster, version: &str| {
+        cluster.environment.run(["logs", "shop/web", "-n", "1"]).stdout.trim() == version
+    };
+    wait_for("the new release", || runs(&cluster, "slow"));
+    cluster.kill("git-s1");
+    assert!(!push.wait().unwrap().success());
+
+    // The next push waits until the leader has gone back, and so its own way back leads to the good release.
+    endpoint(&mut cluster, "s1");
+    assert_eq!(anna.branch("shop", "main"), Some(good));
+    anna.commit(&[("icefield.star", &declaring("good")), ("README", "")]);
+    assert_has(&anna.push("shop", "-o dry-run main"), &["nothing changes"]);
+    wait_for("the old release", || runs(&cluster, "good"));
 }
 
 #[test]

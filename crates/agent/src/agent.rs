@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_cgroup::Groups;
 use icefield_dns::DnsServer;
 use icefield_spec::Revision;
 use rustix::net::SocketType;
@@ -17,7 +18,6 @@ use tokio::task::JoinHandle;
 use crate::accounts::Accounts;
 use crate::activation::Activation;
 use crate::agent_loop::{AgentLoop, Alarms, Listeners};
-use crate::cgroup::Groups;
 use crate::data::{Home, access};
 use crate::discovery::Discovery;
 use crate::driver::{DriverHost, Drivers};

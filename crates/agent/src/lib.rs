@@ -9,7 +9,6 @@ mod activation;
 mod agent;
 mod agent_loop;
 mod api;
-mod cgroup;
 mod closures;
 mod config;
 mod core;

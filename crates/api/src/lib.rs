@@ -100,7 +100,8 @@ pub use rebalance::{
 pub use registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
 pub use repository::{
-    GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn,
+    BranchTrial, GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep,
+    StoredPack, Turn,
 };
 pub use request_kind::{BodySize, RequestKind};
 pub use role::Role;

@@ -4,7 +4,7 @@ use icefield_spec::{Millis, Name, RepositoryName, StorePath, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BranchName, CommitId, Role, SecretValue, SshKey};
+use crate::{BranchName, CommitId, Role, SecretValue, SshKey, StateVersion};
 
 /// A git repository that the cluster keeps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -21,6 +21,24 @@ pub struct Repository {
     /// The pushes in their order. The first one may change the repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queue: Vec<Turn>,
+    /// The change of a branch that has begun, and has no verdict yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<BranchTrial>,
+}
+
+/// A commit that is deployed before its branch moves. It lets the leader undo a push that was interrupted in between.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BranchTrial {
+    /// The id of the push's turn.
+    pub turn: u64,
+    /// The branch.
+    pub branch: BranchName,
+    /// The branch as it is called in the name of its declaration; none for `main`.
+    pub environment: Option<Name>,
+    /// The commit; none if the branch is deleted.
+    pub to: Option<CommitId>,
+    /// The version of the state when it began.
+    pub since: StateVersion,
 }
 
 /// A pack of git objects, stored as a package.
@@ -79,6 +97,17 @@ pub enum RepositoryStep {
         /// The commits of the repository whose parents are missing.
         shallow: BTreeSet<CommitId>,
     },
+    /// Begins a [`BranchTrial`].
+    Try {
+        /// The branch.
+        branch: BranchName,
+        /// The branch as it is called in the name of its declaration; none for `main`.
+        environment: Option<Name>,
+        /// The commit; none to delete the branch.
+        to: Option<CommitId>,
+    },
+    /// Ends the trial of a push that has lost its turn. If its commit is in force, the branch moves there.
+    Settle,
     /// Creates, moves or deletes a branch.
     Move {
         /// The branch.

@@ -115,16 +115,16 @@ impl Source {
             output::print_to_stderr(&format!("{note}\n"));
         }
         let files: Vec<PathBuf> = files.iter().map(|file| self.folder().join(file)).collect();
-        match spec {
-            Some(spec) => Ok(Ok(Evaluated { spec, files })),
-            None => {
-                let colour = console::colors_enabled_stderr();
-                // The renderer lets no control characters of the file through.
-                let rendered = diagnostics.iter().map(|diagnostic| mark_colours(&diagnostic.render(colour)));
-                let text = rendered.collect::<Vec<_>>().join("\n");
-                Ok(Err(Mistakes { text, count: diagnostics.len(), files }))
-            }
+        let colour = console::colors_enabled_stderr();
+        // The renderer lets no control characters of the file through.
+        let rendered = diagnostics.iter().map(|diagnostic| mark_colours(&diagnostic.render(colour)));
+        let text = rendered.collect::<Vec<_>>().join("\n");
+        let Some(spec) = spec else { return Ok(Err(Mistakes { text, count: diagnostics.len(), files })) };
+        // With a spec, they are all warnings.
+        if !text.is_empty() {
+            output::print_to_stderr(&format!("{}\n", text.trim_end()));
         }
+        Ok(Ok(Evaluated { spec, files }))
     }
 
     /// Evaluates the file. Mistakes are shown on standard error and counted in the returned error.

@@ -69,8 +69,7 @@ impl WantedArgs {
 /// Fetches the spec in force, which a team's declaration needs around it.
 pub(crate) async fn in_force(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
-        CommandError::new("the cluster has no machines yet")
-            .hint("an operator declares them first, with `icefield apply FILE`")
+        CommandError::new("no machines are declared yet; an operator applies a file with node() or pool() first")
     })
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
-use icefield_spec::{DeclarationName, RepositoryName};
+use icefield_spec::{DeclarationName, Name, RepositoryName};
 
 use crate::PushError;
 
@@ -44,12 +44,13 @@ impl Folders {
         self.cache("packs", &repository.to_string())
     }
 
-    /// Returns the folder that the builds of a repository keep; `None` stands for the fleet's followed branch.
+    /// Returns the folder that the builds of a team keep; `None` stands for the fleet's followed branch. A folder for each
+    /// repository would let failed pushes to ever new names fill the disk.
     ///
     /// # Errors
     /// It cannot be created.
-    pub fn builds(&self, repository: Option<&RepositoryName>) -> io::Result<PathBuf> {
-        self.cache("builds", &repository.map(ToString::to_string).unwrap_or_default())
+    pub fn builds(&self, team: Option<&Name>) -> io::Result<PathBuf> {
+        self.cache("builds", team.map_or("", Name::as_str))
     }
 
     /// Returns the folder with what was fetched for a declaration.

@@ -68,7 +68,8 @@ impl<'a> KeptRepository<'a> {
         let mut told = 0;
         loop {
             match kept.record.queue.iter().position(|waiting| waiting.id == turn) {
-                Some(0) => return Ok(kept),
+                // The leader first settles a push that was interrupted.
+                Some(0) if kept.record.trial.is_none() => return Ok(kept),
                 Some(ahead) if !session.stop.load(Ordering::Relaxed) => {
                     if std::mem::replace(&mut told, ahead) != ahead {
                         on_wait(ahead);
@@ -89,6 +90,16 @@ impl<'a> KeptRepository<'a> {
     /// Returns the branch whose declaration is `name`, with its commit.
     pub fn branch_of(&self, name: &DeclarationName) -> Option<(&BranchName, &CommitId)> {
         self.record.branches.iter().find(|(branch, _)| declaration_of(&self.name, branch).is_ok_and(|own| own == *name))
+    }
+
+    /// Announces that the declaration of a branch is about to become that of the commit `to`, or to be removed. If the branch is not
+    /// moved in this turn, the leader settles it.
+    ///
+    /// # Errors
+    /// The turn is lost, or the cluster does not answer.
+    pub fn begin_trial(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
+        let environment = declaration_of(&self.name, branch)?.branch;
+        Ok(self.change(RepositoryStep::Try { branch: branch.clone(), environment, to: to.cloned() })?)
     }
 
     /// Moves or deletes a branch.
@@ -204,6 +215,12 @@ impl Drop for KeptRepository<'_> {
     fn drop(&mut self) {
         // Otherwise the lease ends by itself.
         let _ = self.change(RepositoryStep::Leave);
+        // A repository that has not come about counts towards no quota.
+        if self.record == Repository::default()
+            && let Ok(cache) = self.session.folders.packs(&self.name)
+        {
+            remove_tree(&cache);
+        }
     }
 }
 

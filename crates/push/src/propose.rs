@@ -1,7 +1,7 @@
 //! Declarations for repositories that have none.
 
 use icefield_compose::{ProjectEntry, ProjectFiles};
-use icefield_spec::{Name, PushPolicy};
+use icefield_spec::{Name, PushPolicy, RepositoryName};
 
 use crate::PushError;
 
@@ -36,11 +36,13 @@ const PROGRAMS: [(&str, &str); 7] = [
 const SITES: [(&str, &str); 4] =
     [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
 
-/// Proposes a declaration for the files of a repository. `name` becomes the name of its cluster under `icefield dev`.
+/// Proposes a declaration for the files of a repository. Its team becomes the name of its cluster under `icefield dev`.
 ///
 /// # Errors
 /// Nothing in it says how it runs, or its Compose file or Procfile cannot be read.
-pub fn propose(name: &Name, files: &dyn ProjectFiles) -> Result<Proposal, PushError> {
+pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<Proposal, PushError> {
+    let name = &repository.team;
+    let setup = Setup::of(repository, files);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
     let read =
         |path: &str| files.read(path).ok_or_else(|| PushError::refused(format!("{path} is no text of at most 1 MiB")));
@@ -53,9 +55,8 @@ pub fn propose(name: &Name, files: &dyn ProjectFiles) -> Result<Proposal, PushEr
         return Ok(Proposal::Application { found, declaration: converted.declaration });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
-        return application(found, container(&read(found)?));
+        return application(found, container(&setup.name("web"), &read(found)?));
     }
-    let setup = Setup::of(files);
     if has("Procfile") {
         return application("Procfile", procfile(&read("Procfile")?, &setup)?);
     }
@@ -70,16 +71,14 @@ pub fn propose(name: &Name, files: &dyn ProjectFiles) -> Result<Proposal, PushEr
     if let Some((found, command)) =
         PROGRAMS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
     {
-        return application(
-            found,
-            setup.service("web", &python_server(found, files).unwrap_or_else(|| command.into()), ""),
-        );
+        let (command, server) = python_server(found, files).unwrap_or_else(|| (command.into(), None));
+        return application(found, setup.with_python_library(server).service("web", &command, ""));
     }
     match SITES.into_iter().find(|(file, _)| has(file)) {
-        Some((found, folder)) => application(found, site(folder)),
+        Some((found, folder)) => application(found, site(&setup.name("web"), folder)),
         None => Err(PushError::refused(
-            "nothing says how this runs\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, or a flake.nix with \
-             nixosConfigurations",
+            "nothing says how this runs\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
+             nixosConfigurations, a package.json with a start script, app.py or index.html",
         )),
     }
 }
@@ -114,21 +113,42 @@ fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {
     serde_json::from_str(&files.read("package.json")?).ok()
 }
 
-/// Returns the command for a Python application that needs a server around it.
-fn python_server(file: &str, files: &dyn ProjectFiles) -> Option<String> {
+/// Returns the command for a Python application that needs a server around it, and that server if it must be installed.
+fn python_server(file: &str, files: &dyn ProjectFiles) -> Option<(String, Option<&'static str>)> {
     let (module, text) = (file.strip_suffix(".py")?, files.read(file)?);
-    let requirements = files.read("requirements.txt").unwrap_or_default().to_lowercase();
-    match (text.contains("= FastAPI("), text.contains("= Flask(")) {
-        (true, _) => Some(format!("python3 -m uvicorn {module}:app --host $ICEFIELD_ADDRESS --port $PORT")),
-        (_, true) if requirements.contains("gunicorn") => {
-            Some(format!("gunicorn {module}:app --bind $ICEFIELD_ADDRESS:$PORT"))
+    // Returns the variable of the first line like `app = Flask(`, and true if that is at the top level.
+    let variable = |class: &str| {
+        text.lines().find_map(|line| {
+            let (name, value) = line.split_once('=')?;
+            let called = value.split_once('(')?.0.trim();
+            let name = name.split(':').next()?.trim();
+            let is_name =
+                !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+            (is_name && called.rsplit('.').next() == Some(class)).then(|| (name, line.starts_with(name)))
+        })
+    };
+    let command = |text: String, server| Some((text, Some(server)));
+    let uvicorn = "uvicorn --host $ICEFIELD_ADDRESS --port $PORT";
+    let gunicorn = "gunicorn --bind $ICEFIELD_ADDRESS:$PORT";
+    match (variable("FastAPI"), variable("Flask")) {
+        (Some((name, true)), _) => command(format!("python3 -m {uvicorn} {module}:{name}"), "uvicorn"),
+        (Some(_), _) => command(format!("python3 -m {uvicorn} --factory {module}:create_app"), "uvicorn"),
+        // Without requirements, the node's own Flask is used, and its node may have no other server.
+        (_, Some(_)) if !has_requirements(files) => {
+            Some((format!("python3 -m flask --app {module} run --host $ICEFIELD_ADDRESS --port $PORT"), None))
         }
-        (_, true) => Some(format!("python3 -m flask --app {module} run --host $ICEFIELD_ADDRESS --port $PORT")),
-        _ => None,
+        (_, Some((name, true))) => command(format!("{gunicorn} {module}:{name}"), "gunicorn"),
+        (_, Some(_)) => command(format!("{gunicorn} '{module}:create_app()'"), "gunicorn"),
+        (None, None) => None,
     }
 }
 
-fn container(dockerfile: &str) -> String {
+fn has_requirements(files: &dyn ProjectFiles) -> bool {
+    let is_requirement = |line: &str| !line.trim().is_empty() && !line.starts_with('#');
+    files.read("requirements.txt").is_some_and(|text| text.lines().any(is_requirement))
+}
+
+fn container(name: &str, dockerfile: &str) -> String {
     let exposed = |line: &str| {
         let mut words = line.split_whitespace();
         words.next().filter(|word| word.eq_ignore_ascii_case("EXPOSE"))?;
@@ -136,14 +156,14 @@ fn container(dockerfile: &str) -> String {
     };
     let port = dockerfile.lines().rev().find_map(exposed).unwrap_or(8080);
     format!(
-        "service(\"web\",\n    run = container(dockerfile(\".\"), publish = {{\"http\": {port}}}),\n    \
+        "service({name},\n    run = container(dockerfile(\".\"), publish = {{\"http\": {port}}}),\n    \
          ports = {{\"http\": dynamic()}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",\n)\n"
     )
 }
 
-fn site(folder: &str) -> String {
+fn site(name: &str, folder: &str) -> String {
     format!(
-        "service(\"web\",\n    \
+        "service({name},\n    \
          run = exec([\"python3\", \"-m\", \"http.server\", \"--bind\", \"$ICEFIELD_ADDRESS\", \"$PORT_HTTP\"],\n        \
          package = folder({}, exclude = [\".env*\"])),\n    \
          ports = {{\"http\": dynamic()}}, health = http(\"/\", port = \"http\"),\n)\n",
@@ -151,7 +171,7 @@ fn site(folder: &str) -> String {
     )
 }
 
-fn procfile(text: &str, setup: &Setup) -> Result<String, PushError> {
+fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let process = |line: &str| {
         let (name, command) = line.split_once(':')?;
@@ -160,25 +180,32 @@ fn procfile(text: &str, setup: &Setup) -> Result<String, PushError> {
     let unreadable = || PushError::refused("each line of a Procfile is like `web: python3 app.py`");
     let processes: Vec<(Name, String)> = lines.map(process).collect::<Option<_>>().ok_or_else(unreadable)?;
     let has_release = processes.iter().any(|(name, _)| *name == "release");
-    let after = if has_release { " after = [job(\"release\")]," } else { "" };
+    let release = setup.name("release");
+    let after = if has_release { format!(" after = [job({release})],") } else { String::new() };
     let declare = |(name, command): &(Name, String)| match name.as_str() {
-        "release" => format!("job(\"release\",\n{}\n)\n", setup.run(command)),
-        name => setup.service(name, command, after),
+        "release" => format!("job({release},\n{}\n)\n", setup.run(command)),
+        name => setup.service(name, command, &after),
     };
     Some(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))
         .filter(|text| !text.is_empty())
         .ok_or_else(unreadable)
 }
 
-/// The commands that install an application's libraries when a replica starts.
-struct Setup(Vec<&'static str>);
+/// The parts that all processes of an application share.
+struct Setup<'a> {
+    /// The name of a team's further repository.
+    prefix: Option<&'a Name>,
+    /// The commands that install the libraries when a replica starts.
+    steps: Vec<String>,
+}
 
-impl Setup {
-    fn of(files: &dyn ProjectFiles) -> Self {
+const PIP: &str = "pip install -q -r requirements.txt";
+
+impl<'a> Setup<'a> {
+    fn of(repository: &'a RepositoryName, files: &dyn ProjectFiles) -> Self {
         let mut steps = Vec::new();
-        let is_requirement = |line: &str| !line.trim().is_empty() && !line.starts_with('#');
-        if files.read("requirements.txt").is_some_and(|text| text.lines().any(is_requirement)) {
-            steps.extend(["python3 -m venv .venv", ". .venv/bin/activate", "pip install -q -r requirements.txt"]);
+        if has_requirements(files) {
+            steps.extend(["python3 -m venv .venv", ". .venv/bin/activate", PIP]);
         }
         if let Some(package) = package_json(files) {
             if ["dependencies", "devDependencies"]
@@ -195,15 +222,33 @@ impl Setup {
                 steps.push("npm run build");
             }
         }
-        Self(steps)
+        Self { prefix: repository.name.as_ref(), steps: steps.into_iter().map(String::from).collect() }
+    }
+
+    /// Installs a further library together with those of `requirements.txt`.
+    fn with_python_library(mut self, library: Option<&str>) -> Self {
+        if let Some((step, library)) = self.steps.iter_mut().find(|step| *step == PIP).zip(library) {
+            *step = format!("{PIP} {library}");
+        }
+        self
+    }
+
+    /// Returns the name of a process as a literal. The repositories of a team share a namespace, so only one can have `web`.
+    fn name(&self, process: &str) -> String {
+        match (self.prefix, process) {
+            (None, process) => quote(process),
+            (Some(prefix), "web") => quote(prefix.as_str()),
+            (Some(prefix), process) => quote(&format!("{prefix}-{process}")),
+        }
     }
 
     /// Returns the arguments of a service or job that runs a line of the shell.
     fn run(&self, command: &str) -> String {
         // A package is read-only, so libraries are installed into a copy.
-        let copy = ["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."].into_iter().filter(|_| !self.0.is_empty());
-        let script = copy.chain(self.0.iter().copied()).chain([command]).collect::<Vec<_>>().join(" && ");
-        let workdir = if self.0.is_empty() { "" } else { " process = process(workdir = \".\")," };
+        let copy = ["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."].into_iter().filter(|_| !self.steps.is_empty());
+        let script =
+            copy.chain(self.steps.iter().map(String::as_str)).chain([command]).collect::<Vec<_>>().join(" && ");
+        let workdir = if self.steps.is_empty() { "" } else { " process = process(workdir = \".\")," };
         let script = quote(&script.replace('$', "$$"));
         format!(
             "    run = exec([\"sh\", \"-c\", {script}],\n        package = folder(\".\")),\n    memory = \"512MiB\",{workdir}"
@@ -212,13 +257,15 @@ impl Setup {
 
     /// Returns a service. That with the name `web` gets a port.
     fn service(&self, name: &str, command: &str, more: &str) -> String {
-        let grace = if self.0.is_empty() { "" } else { ", grace = \"5m\"" };
-        let web = match name {
+        let grace = if self.steps.is_empty() { "" } else { ", grace = \"5m\"" };
+        let rest = match name {
             "web" => format!(
-                "\n    ports = {{\"http\": dynamic()}}, env = {{\"PORT\": \"$PORT_HTTP\"}}, health = tcp(\"http\"{grace}),"
+                "\n    # The program must listen on $PORT.\n    \
+                 ports = {{\"http\": dynamic()}}, health = tcp(\"http\"{grace}),\n    \
+                 env = {{\"PORT\": \"$PORT_HTTP\", \"PYTHONUNBUFFERED\": \"1\"}},"
             ),
-            _ => String::new(),
+            _ => "\n    env = {\"PYTHONUNBUFFERED\": \"1\"},".to_owned(),
         };
-        format!("service({},\n{}{more}{web}\n)\n", quote(name), self.run(command))
+        format!("service({},\n{}{more}{rest}\n)\n", self.name(name), self.run(command))
     }
 }

@@ -41,6 +41,9 @@ impl PushOptions {
                 ["dry-run"] => options.dry_run = true,
                 ["no-wait"] => options.no_wait = true,
                 ["confirm"] => options.confirm = true,
+                ["set", name @ ("environment" | "namespace"), _] => {
+                    return Err(PushError::refused(format!("the variable {name} follows from the branch")));
+                }
                 ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
                 _ => {
@@ -261,6 +264,12 @@ impl Push<'_> {
         if self.session.stop.load(Ordering::Relaxed) {
             return Err(PushError::Cancelled);
         }
+        if to.is_some() && declaration.branch.as_ref().is_some_and(|branch| *branch == "production") {
+            return Err(PushError::refused("production is the branch main; push to that"));
+        }
+        if !self.options.dry_run {
+            kept.begin_trial(branch, to)?;
+        }
         let folder = self.session.new_path("source");
         to.map_or(Ok(()), |commit| git.write_files(commit, &folder))?;
         let source = to.map(|commit| (commit, folder.as_path()));
@@ -278,8 +287,9 @@ impl Push<'_> {
         if self.options.dry_run {
             return Ok(Verdict::Tried);
         }
-        let failed =
-            |error| PushError::refused(format!("it runs, but the branch could not be moved; push again\n{error}"));
+        let failed = |error| {
+            PushError::refused(format!("the branch could not be moved, so the cluster goes back; push again\n{error}"))
+        };
         kept.move_branch(branch, to).map(|()| Verdict::Moved).map_err(failed)
     }
 }

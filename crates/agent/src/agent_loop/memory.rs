@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use icefield_cgroup::{groups_of, killed_singly, last_killed, memory_kills, with_subgroups};
+
 use super::AgentLoop;
-use crate::cgroup::{groups_of, killed_singly, last_killed, memory_kills, with_subgroups};
 use crate::core::Moment;
 use crate::replica::Run;
 use crate::time::align_down;

@@ -21,6 +21,7 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
+use icefield_cgroup::Groups;
 use icefield_plan::Generation;
 use icefield_spec::Timestamp;
 use tokio::sync::{mpsc, oneshot};
@@ -39,7 +40,6 @@ use self::system::NodeSystem;
 use self::tasks::Tasks;
 use crate::AgentConfig;
 use crate::activation::Activation;
-use crate::cgroup::Groups;
 use crate::core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
 use crate::driver::shut_down_drivers;

@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use icefield_api::Exit;
+use icefield_cgroup::Leftovers;
 use icefield_plan::ReplicaId;
 use icefield_spec::Millis;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::supervisor::{kill_leftovers, outcome};
 use super::watch::RunWatch;
-use crate::cgroup::Leftovers;
 use crate::core::InitialState;
 use crate::data::{ReplicaHome, record};
 use crate::driver::sandbox::RunProgress;

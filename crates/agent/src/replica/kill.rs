@@ -1,11 +1,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use icefield_cgroup::{Groups, Leftovers};
 use icefield_plan::ReplicaId;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::AgentError;
-use crate::cgroup::{Groups, Leftovers};
 use crate::data::record::{self, Durability};
 use crate::data::{Home, ReplicaHome};
 use crate::driver::shut_down_drivers;

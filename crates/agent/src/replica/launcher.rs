@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use icefield_cgroup::Groups;
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
 use icefield_spec::{Bytes, Run, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
@@ -13,7 +14,6 @@ use super::ports::first_port_in_use;
 use super::{past_attempts, port_theft};
 use crate::LogLimits;
 use crate::accounts::{Account, Accounts};
-use crate::cgroup::Groups;
 use crate::core::{Incarnation, drain};
 use crate::data::access::{self, Access};
 use crate::data::record::{self, Durability};

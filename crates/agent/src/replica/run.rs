@@ -2,11 +2,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_api::Exit;
+use icefield_cgroup::Leftovers;
 use icefield_plan::ReplicaId;
 use icefield_spec::Revision;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cgroup::Leftovers;
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
 use crate::driver::NotStarted;

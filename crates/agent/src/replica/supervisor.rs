@@ -3,12 +3,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use icefield_api::Exit;
+use icefield_cgroup::Leftovers;
 use icefield_spec::Millis;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
 use super::watch::RunWatch;
-use crate::cgroup::Leftovers;
 use crate::data::{ReplicaHome, record};
 use crate::driver::NotStarted;
 use crate::driver::sandbox::RunProgress;

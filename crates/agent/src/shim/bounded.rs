@@ -4,12 +4,12 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use icefield_cgroup::Leftovers;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open, set_child_subreaper};
 
 use super::supervise::end_leftovers;
 use super::{FAILED, NOT_EXECUTED};
-use crate::cgroup::Leftovers;
 
 /// Runs a program that belongs to no replica for at most `limit` milliseconds; see [`run_until`]. `user` is the number of its user
 /// and its group, or empty for those of this process.

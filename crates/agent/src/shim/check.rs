@@ -2,10 +2,11 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
+use icefield_cgroup::groups_of;
+
 use super::bounded::{deadline, fail, run_until};
 use super::command::{become_part, order, variables};
 use super::{FAILED, ProcessRecord};
-use crate::cgroup::groups_of;
 use crate::data::{ReplicaHome, record};
 use crate::process::Process;
 

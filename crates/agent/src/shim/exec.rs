@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use icefield_cgroup::group_for_monitor;
 use rustix::process::{Signal, getppid, set_parent_process_death_signal, setsid};
 
 use zeroize::Zeroizing;
@@ -13,7 +14,6 @@ use zeroize::Zeroizing;
 use super::exec_error::ExecError;
 use super::surroundings::take_on;
 use super::{FAILED, NOT_EXECUTED, RunOrder, too_long};
-use crate::cgroup::group_for_monitor;
 use crate::data::{ReplicaHome, record};
 use crate::driver::driver_of;
 

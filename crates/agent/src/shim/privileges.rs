@@ -1,5 +1,6 @@
 use std::io;
 
+use icefield_cgroup::most_tasks;
 use rustix::fs::{Gid, Mode, Uid};
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 use rustix::thread::{
@@ -10,7 +11,6 @@ use rustix::thread::{
 
 use super::RunOrder;
 use crate::accounts::Account;
-use crate::cgroup::most_tasks;
 
 /// The first port that every user may listen on.
 const FIRST_FREE_PORT: u16 = 1024;

@@ -1,5 +1,6 @@
 use std::io;
 
+use icefield_cgroup::Leftovers;
 use icefield_spec::{StopSignal, StopTarget, Timestamp};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use rustix::time::{TimerfdClockId, TimerfdTimerFlags};
@@ -9,7 +10,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::fence::Fence;
 use super::log::RotatingLog;
 use super::{RunOrder, StopRequest};
-use crate::cgroup::Leftovers;
 use crate::data::{ReplicaHome, record};
 use crate::process::{Process, first_descendant, signal_alone, signal_descendants};
 use crate::time::{Timer, Uptime, since_1970};

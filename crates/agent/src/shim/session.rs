@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_cgroup::Leftovers;
 use rustix::process::{Signal, getpid, getppid, ioctl_tiocsctty, set_child_subreaper, setsid};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -13,7 +14,6 @@ use super::check::join_unit;
 use super::command::order;
 use super::supervise::end_leftovers;
 use super::{FAILED, NOT_EXECUTED, ProcessRecord};
-use crate::cgroup::Leftovers;
 use crate::data::{ReplicaHome, record};
 use crate::process::signal_descendants;
 use crate::replica::RunWatch;

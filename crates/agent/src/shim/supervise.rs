@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use icefield_cgroup::Leftovers;
 use rustix::fs::{Mode, fchmod};
 use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper, setsid};
 use tokio::net::unix::pipe::Receiver;
@@ -12,7 +13,6 @@ use super::fence::Fence;
 use super::log::RotatingLog;
 use super::running_program::{ProgramEnd, ProgramOutput, RunningProgram, Signals};
 use super::{ExitRecord, FAILED, Outcome, ProcessRecord, RunOrder};
-use crate::cgroup::Leftovers;
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::RunProgress;

@@ -13,9 +13,9 @@ use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
+use icefield_cgroup::{groups_of, groups_of_container};
 use icefield_spec::{Bytes, Millis, Name};
 
-use crate::cgroup::{groups_of, groups_of_container};
 use crate::data::{Home, ReplicaHome, record};
 use crate::process::{Process, lock_holder};
 use crate::shim::{ProcessRecord, RunOrder};

@@ -28,6 +28,7 @@ mod moves;
 mod objective;
 mod offline;
 mod placing;
+mod pushes;
 mod rebalance;
 mod reconciler;
 mod replica_view;

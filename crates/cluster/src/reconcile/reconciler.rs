@@ -8,7 +8,7 @@ use super::drain::DrainMoves;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use super::{
-    Config, bases, drain, health, holders, jobs, leases, moves, rebalance, rollouts, stranded, troubles, trust,
+    Config, bases, drain, health, holders, jobs, leases, moves, pushes, rebalance, rollouts, stranded, troubles, trust,
 };
 use crate::observe::{ForeignPorts, Observations};
 use crate::{Command, State};
@@ -42,6 +42,8 @@ pub struct Reconciler {
     leaving: DrainMoves,
     /// The moves of a rebalancing that were tried last.
     tried: SafeMoves,
+    /// The turns of interrupted pushes for which the way back was proposed.
+    undone: BTreeSet<u64>,
     /// The number of placement decisions so far.
     decisions: u64,
 }
@@ -97,7 +99,7 @@ impl Reconciler {
         config: &Config,
         now: Timestamp,
     ) -> (Vec<Command>, Option<PlacementOutcome>) {
-        if let Some(step) = trust::due(state, now) {
+        if let Some(step) = trust::due(state, now).or_else(|| pushes::due(state, &mut self.undone, now)) {
             return (vec![step], None);
         }
         let mut leases = leases::due(state, seen, config, now);

@@ -150,7 +150,7 @@ impl State {
     /// Returns the team that `namespace` belongs to, whether it exists or not: `shop` for `shop-staging`.
     ///
     /// A team is a namespace that the fleet declares, that a token names, or that has declarations. Of `shop` and `shop-eu`,
-    /// the second one owns `shop-eu` and `shop-eu-staging`.
+    /// the second one owns `shop-eu` and `shop-eu-staging`. An environment that exists stays with its team.
     pub fn team_of<'a>(&self, namespace: &'a Name) -> Option<&'a str> {
         let quota = |name: &str| self.spec.as_ref().and_then(|spec| spec.namespaces.get(name));
         let is_team = |name: &&str| {
@@ -158,8 +158,20 @@ impl State {
                 || self.trust.users.values().any(|user| user.namespaces.contains(*name))
         };
         let text = namespace.as_str();
-        let shorter = text.rmatch_indices('-').map(|(at, _)| &text[..at]);
-        std::iter::once(text).chain(shorter).find(is_team)
+        let mut shorter = text.rmatch_indices('-').map(|(at, _)| &text[..at]);
+        match quota(text).and_then(|quota| quota.team.as_ref()) {
+            _ if is_team(&text) => Some(text),
+            Some(team) => shorter.find(|name| team == name),
+            None => shorter.find(is_team),
+        }
+    }
+
+    /// Returns a namespace with services or secrets that another team would lose to the new team `team`, and that other team.
+    pub fn taken_by_team<'a>(&'a self, team: &Name) -> Option<(&'a Name, &'a str)> {
+        let running = self.spec.iter().flat_map(|spec| spec.namespaces.keys());
+        let used = running.chain(self.secrets.records.keys().filter_map(|id| id.namespace.as_ref()));
+        let mut below = used.filter(|used| used.as_str().starts_with(&format!("{team}-")));
+        below.find_map(|used| Some((used, self.team_of(used).filter(|owner| owner.len() < team.as_str().len())?)))
     }
 
     /// Returns `teams` with their environments: those that exist, and `wanted` if it is one.

@@ -4,10 +4,12 @@
 
 use std::sync::Arc;
 
-use icefield_api::{Repository, RepositoryChange, RepositoryStep, StoredPack, Turn};
-use icefield_spec::{Bytes, PushPolicy, RepositoryName, Timestamp};
+use icefield_api::{
+    BranchName, BranchTrial, CommitId, Declaration, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn,
+};
+use icefield_spec::{Bytes, DeclarationName, PushPolicy, RepositoryName, Spec, Timestamp};
 
-use super::{Effect, GitRefusal, State};
+use super::{Command, Effect, GitRefusal, State};
 
 /// The most pushes that wait for one repository.
 const QUEUE: usize = 64;
@@ -33,13 +35,25 @@ impl State {
             (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,
             (RepositoryStep::Enter, None) if repository.queue.len() >= QUEUE => return Err(GitRefusal::Crowded),
             (RepositoryStep::Enter, None) => {
-                if repository.branches.is_empty() && repository.queue.is_empty() {
+                if is_abandoned(&repository, at) {
                     self.check_repositories(at, by, &policy)?;
                     repository = Repository { creator: by.to_owned(), ..Repository::default() };
                 }
                 repository.queue.push(lease);
             }
-            (RepositoryStep::Leave, _) => repository.queue.retain(|waiting| waiting.id != turn),
+            (RepositoryStep::Leave, _) => {
+                repository.queue.retain(|waiting| waiting.id != turn);
+                repository.trial.take_if(|trial| trial.turn == turn && !self.is_in_force(&name, trial));
+            }
+            (RepositoryStep::Try { branch, environment, to }, Some(0)) => {
+                repository.trial = Some(BranchTrial { turn, branch, environment, to, since: self.version });
+            }
+            (RepositoryStep::Settle, None) => {
+                let trial = repository.trial.take_if(|trial| trial.turn == turn);
+                if let Some(trial) = trial.filter(|trial| self.is_in_force(&name, trial)) {
+                    move_branch(&mut repository, trial.branch, trial.to);
+                }
+            }
             (RepositoryStep::Store { path, bytes, replaces, shallow }, Some(0)) => {
                 let used = self.stored_by(by, &name, &repository);
                 repository.packs.retain(|pack| !replaces && pack.path != path);
@@ -51,10 +65,8 @@ impl State {
                 }
             }
             (RepositoryStep::Move { branch, to }, Some(0)) => {
-                match to {
-                    Some(commit) => repository.branches.insert(branch, commit),
-                    None => repository.branches.remove(&branch),
-                };
+                repository.trial = None;
+                move_branch(&mut repository, branch, to);
                 if repository.branches.len() > BRANCHES {
                     return Err(GitRefusal::Branches { limit: BRANCHES as u32 });
                 }
@@ -68,6 +80,31 @@ impl State {
         self.repositories.retain(|other, repository| *other != name && !is_abandoned(repository, at));
         self.repositories.extend(after.map(|repository| (name, Arc::new(repository))));
         Ok(Effect::Noted)
+    }
+
+    /// Returns true if a trial has put its commit in force, or has removed its declaration.
+    fn is_in_force(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
+        match self.releases.of(&declaration_of(name, trial)).first() {
+            Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
+            None => trial.to.is_none(),
+        }
+    }
+
+    /// Returns the command that takes back what an interrupted push has put in force; `None` if there is nothing to take back, or
+    /// no way. A rollback and a deletion are not taken back.
+    pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &BranchTrial, at: Timestamp) -> Option<Command> {
+        let declaration = declaration_of(name, trial);
+        let before = self.releases.of(&declaration).get(1);
+        if trial.to.is_none() || !self.is_in_force(name, trial) || before.is_some_and(|before| before.withdrawn) {
+            return None;
+        }
+        let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));
+        let spec = before.map_or(nothing, |before| Arc::clone(&before.spec));
+        let whole = self.with_part(Some(&declaration), Spec::clone(&spec)).ok()?;
+        let (commit, variables) =
+            before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
+        let declaration = Declaration { name: declaration, commit, variables, withdraws: true };
+        whole.validate().is_empty().then_some(Command::Declare { at, declaration, spec, expect: None })
     }
 
     /// Refuses one more repository of the user `by`.
@@ -87,9 +124,22 @@ impl State {
     }
 }
 
+fn declaration_of(repository: &RepositoryName, trial: &BranchTrial) -> DeclarationName {
+    DeclarationName { repository: repository.clone(), branch: trial.environment.clone() }
+}
+
+fn move_branch(repository: &mut Repository, branch: BranchName, to: Option<CommitId>) {
+    match to {
+        Some(commit) => repository.branches.insert(branch, commit),
+        None => repository.branches.remove(&branch),
+    };
+}
+
 /// True if a repository has no branch, and no push that could create one.
 fn is_abandoned(repository: &Repository, at: Timestamp) -> bool {
-    repository.branches.is_empty() && repository.queue.iter().all(|waiting| waiting.until <= at)
+    repository.branches.is_empty()
+        && repository.trial.is_none()
+        && repository.queue.iter().all(|waiting| waiting.until <= at)
 }
 
 #[cfg(test)]
@@ -97,8 +147,8 @@ mod tests {
     use icefield_spec::StorePath;
 
     use super::*;
+    use crate::state::Applied;
     use crate::state::sample::{Sample, spec, time};
-    use crate::state::{Applied, Command};
 
     fn step(
         sample: &mut Sample,

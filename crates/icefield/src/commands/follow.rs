@@ -20,7 +20,7 @@ use crate::{connect, output, render};
 /// command waits for the first round. Without a URL, it lists what is followed. At least one server must run `icefield git serve`.
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
-    /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH
+    /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH; also http:// and git://
     url: Option<GitUrl>,
     #[command(flatten)]
     part: DeclarationArgs,
@@ -30,7 +30,7 @@ pub(crate) struct FollowArgs {
     /// The folder of the repository with the declaration
     #[arg(long, value_name = "PATH", requires = "url")]
     folder: Option<String>,
-    /// The time between two fetches. The webhook that this command prints starts one at once
+    /// The time between two fetches, at least 5s. The webhook that this command prints starts one at once
     #[arg(long, value_name = "TIME", default_value = "1m", requires = "url")]
     every: Millis,
     /// The answer to changes by other means, such as `apply` and `scale`

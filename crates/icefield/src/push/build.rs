@@ -52,15 +52,15 @@ impl Pipeline<'_> {
                 Ok::<_, CommandError>((request, login))
             });
             job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(answer.spec) };
-            let repository = commit.declaration.map(|name| &name.repository);
+            let team = commit.declaration.map(DeclarationName::team);
             let waiting = || (self.say)("… waiting for other builds on this server");
-            // The folder of a repository has one user at a time. So has each team, so that none takes all builders.
-            let team = format!("team.{}", repository.map_or("", |repository| repository.team.as_str()));
-            let _team = session.folders.lock(&team, 1, &session.stop, waiting)?;
+            // A team's folder has one user at a time. That also keeps one team from taking all builders.
+            let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
+            let _team = session.folders.lock(&lock, 1, &session.stop, waiting)?;
             let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
             let _builder = session.folders.lock("builder", builders, &session.stop, waiting)?;
             scratch = session.new_path("scratch");
-            answer = self.run(&job, commit.source.0, &session.folders.builds(repository)?, &scratch)?;
+            answer = self.run(&job, commit.source.0, &session.folders.builds(team)?, &scratch)?;
         }
         let BuildAnswer { mut spec, packages } = answer;
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.

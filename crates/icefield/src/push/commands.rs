@@ -104,12 +104,15 @@ fn rollback(session: &Session, workshop: &Workshop, name: &DeclarationName) -> R
     let commit = previous.commit.as_ref().map_or_else(String::new, |commit| format!(", commit {}", commit.short()));
     say(&format!("going back to the release of {}{commit}", render::time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
     let request = withdrawal(&Declaration::new(name.clone()), Some(previous), &previous.spec);
+    let mut moving = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref());
+    match &moving {
+        Some((branch, commit)) if kept.has_commit(commit)? => kept.begin_trial(branch, Some(commit))?,
+        _ => moving = None,
+    }
     let pipeline = Pipeline { session, workshop, client: &session.client, lease: kept.lease(), say: &say };
     pipeline.plan(&request)?;
     pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, confirms: true })?;
-    if let Some((branch, commit)) = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref())
-        && kept.has_commit(commit)?
-    {
+    if let Some((branch, commit)) = moving {
         kept.move_branch(&branch, Some(commit))?;
         say(&format!("the branch {branch} is at {} again", commit.short()));
     }

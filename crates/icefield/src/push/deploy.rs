@@ -50,6 +50,11 @@ impl Pipeline<'_> {
         Deploy { branch, declaration: name, source, options, .. }: &Deploy<'_>,
     ) -> Result<(), CommandError> {
         let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
+        if branch.as_str() == "master" && releases.is_empty() {
+            (self.say)(
+                "! this becomes an environment of its own; production is the branch main: `git push REMOTE master:main`",
+            );
+        }
         let mut variables = releases.first().map(|release| release.variables.clone()).unwrap_or_default();
         for (name, value) in &options.variables {
             match value {

@@ -24,6 +24,8 @@ use crate::{connect, render};
 const LONGEST: Duration = Duration::from_secs(30 * 60);
 /// The number of last lines that are shown of a replica that has failed.
 const LOG_LINES: u32 = 15;
+/// The number of services and jobs whose last lines are shown.
+const LOGS: usize = 3;
 
 /// The way in which a rollout is waited for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -106,6 +108,7 @@ impl Pipeline<'_> {
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
         let scope = Followed { part: request.part(), only: &changed, allow_unplaced: false };
         let (start, mut statuses, mut told) = (Instant::now(), StatusFollower::new(self.client), BTreeSet::new());
+        let mut shown = BTreeSet::new();
         while !changed.is_empty() {
             let Some(mut status) = statuses.next(Duration::from_secs(1)).await? else { continue };
             let progress = scope.progress(self.client, &mut status, &mut revision).await;
@@ -118,6 +121,7 @@ impl Pipeline<'_> {
                 _ => {}
             }
             news.into_iter().filter(|line| told.insert(line.clone())).for_each(|line| (self.say)(&line));
+            self.show_logs(&status, matches!(progress, Progress::Failed(_)), &mut shown).await;
             match progress {
                 Progress::Done { .. } => break,
                 Progress::Waiting(_) if start.elapsed() < LONGEST => {}
@@ -127,7 +131,6 @@ impl Pipeline<'_> {
                     return Ok(None);
                 }
                 Progress::Failed(reasons) => {
-                    self.show_logs(&status).await;
                     return Ok(Some(
                         shortened(reasons)
                             .into_iter()
@@ -145,7 +148,11 @@ impl Pipeline<'_> {
         let mut status = self.client.status(None, connect::NO_WAIT).await?;
         Followed { only: &[], ..scope }.restrict(&mut status);
         let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
-        let state = if request.spec.workloads().is_empty() { "is stopped" } else { "is as declared" };
+        let state = match &request.declaration {
+            _ if request.spec.workloads().is_empty() => "is stopped",
+            Some(declaration) if declaration.withdraws => "is back at its earlier release",
+            _ => "is as declared",
+        };
         (self.say)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
         addresses(&request.spec, &status).iter().for_each(|address| (self.say)(&format!("  {address}")));
         Ok(None)
@@ -164,18 +171,27 @@ impl Pipeline<'_> {
         has_confirmed
     }
 
-    /// Shows the last output of what has failed, because its logs go with it.
-    async fn show_logs(&self, status: &Status) {
-        let services = status.services.iter().filter(|service| matches!(service_progress(service, 0), Some(Err(_))));
-        let replicas = services.filter_map(|service| {
-            let replica = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy)?;
-            Some((&service.name, replica.index, None))
+    /// Shows the last output of new replicas that have crashed, and of what else has failed if the rollout `has_failed`. Each service
+    /// is shown once, and added to `shown`. A crash is shown at once because the verdict can be minutes away, and the log gone by then.
+    async fn show_logs(&self, status: &Status, has_failed: bool, shown: &mut BTreeSet<ServiceName>) {
+        let replicas = status.services.iter().filter_map(|service| {
+            let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Progressing);
+            let crashed = service.replicas.iter().find(|replica| {
+                let is_new = is_rolling && replica.revision == Some(service.revision);
+                is_new && replica.state == ReplicaState::Failed
+            });
+            let is_failed = has_failed && matches!(service_progress(service, 0), Some(Err(_)));
+            let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);
+            Some((&service.name, crashed.or(worst.filter(|_| is_failed))?.index, None))
         });
-        let jobs = status.jobs.iter().filter(|job| !job.succeeded).filter_map(|job| {
+        let jobs = status.jobs.iter().filter(|job| has_failed && !job.succeeded).filter_map(|job| {
             let attempt = job.last.as_ref()?.attempts.last()?;
             Some((&job.name, attempt.index, attempt.node.clone()))
         });
-        for (name, index, node) in replicas.chain(jobs).take(3) {
+        for (name, index, node) in replicas.chain(jobs) {
+            if shown.len() >= LOGS || !shown.insert(name.clone()) {
+                continue;
+            }
             let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };
             let read = async {
                 let mut log = self.client.logs(name, index, &request).await.ok()?;

@@ -122,7 +122,7 @@ fn find_source(
         return Ok(Source::of_commit(folder, None, variables).of_team(team));
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(team.declaration.team(), &ComposeFolder(PathBuf::from(folder)))? {
+    let text = match propose(&team.declaration.repository, &ComposeFolder(PathBuf::from(folder)))? {
         Proposal::Flake => {
             let name = team
                 .declaration

@@ -5,13 +5,14 @@
 //! | path | content |
 //! |---|---|
 //! | `/source` | the commit's files, read-only |
-//! | `/work` | what the builds of this repository keep: their Nix store, their images |
+//! | `/work` | what the builds of this team keep: their Nix store, their images |
 //! | `/tmp` | what this build alone has |
 //!
 //! It has no socket of a Nix daemon or of Podman, and no certificate. `entry` takes the last privileges away, and `watchdog` ends
 //! a build that exceeds its limits. All processes end with the first one, because they have their own process namespace.
 
 mod entry;
+mod group;
 mod layout;
 mod watchdog;
 
@@ -27,6 +28,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 pub use self::entry::enter_sandbox;
+use self::group::BuildGroup;
 use self::watchdog::Watchdog;
 use crate::PushError;
 use crate::folders::remove_tree;
@@ -114,7 +116,9 @@ impl Sandbox<'_> {
         let first = FirstProcess::below(&outer.0)?;
         let _network =
             (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
-        let watchdog = Watchdog::new(self, first.id);
+        // Only builds run programs of the repository. Evaluations have the limits of their own worker.
+        let group = self.is_online.then(|| BuildGroup::around(first.id, self.policy.build_memory)).transpose()?;
+        let watchdog = Watchdog::new(self, first.id, group.as_ref());
         let (result, watched) = std::thread::scope(|scope| {
             // If the program ends without reading, its exit status says so.
             scope.spawn(move || stdin.write_all(&[0]).and_then(|()| stdin.write_all(input)));

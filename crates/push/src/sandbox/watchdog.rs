@@ -1,8 +1,10 @@
 //! Measures a sandbox from outside, and ends it at a limit.
 //!
-//! Control groups and disk quotas would be exact, but need privileges and file systems that not every server has.
+//! Not every endpoint may create a control group, and disk quotas need a file system that not every server has.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +14,7 @@ use std::time::Instant;
 use icefield_spec::Millis;
 use procfs::Current as _;
 
-use super::{FirstProcess, Sandbox};
+use super::{BuildGroup, FirstProcess, Sandbox};
 use crate::PushError;
 
 /// The time between two measurements of memory and processes, in milliseconds.
@@ -26,12 +28,14 @@ pub(super) struct Watchdog<'a> {
     sandbox: &'a Sandbox<'a>,
     /// The sandbox's own `/proc`.
     processes: PathBuf,
+    group: Option<&'a BuildGroup>,
     is_disk_exceeded: AtomicBool,
 }
 
 impl<'a> Watchdog<'a> {
-    pub(super) fn new(sandbox: &'a Sandbox<'a>, first: i32) -> Self {
-        Self { sandbox, processes: format!("/proc/{first}/root/proc").into(), is_disk_exceeded: AtomicBool::new(false) }
+    pub(super) fn new(sandbox: &'a Sandbox<'a>, first: i32, group: Option<&'a BuildGroup>) -> Self {
+        let processes = format!("/proc/{first}/root/proc").into();
+        Self { sandbox, processes, group, is_disk_exceeded: AtomicBool::new(false) }
     }
 
     pub(super) fn is_disk_exceeded(&self) -> bool {
@@ -58,12 +62,12 @@ impl<'a> Watchdog<'a> {
                 return Err(PushError::Cancelled);
             } else if self.is_disk_exceeded() {
                 format!("it needs more than {} of disk space (build_disk)", policy.build_disk)
+            } else if memory > policy.build_memory.get() || self.group.is_some_and(BuildGroup::ran_out_of_memory) {
+                format!("it needs more than {} of memory (build_memory)", policy.build_memory)
             } else if has_ended {
                 return Ok(());
             } else if Millis::from(start.elapsed()) > policy.build_time {
                 format!("it takes longer than {} (build_time)", policy.build_time)
-            } else if memory > policy.build_memory.get() {
-                format!("it needs more than {} of memory (build_memory)", policy.build_memory)
             } else if threads > policy.build_processes.into() {
                 format!("it has more than {} processes and threads (build_processes)", policy.build_processes)
             } else if let Some(resource) = self.scarce() {
@@ -97,18 +101,37 @@ impl<'a> Watchdog<'a> {
         /// The least that an entry counts, so that the number of files is limited, too.
         const ENTRY: u64 = 4 << 10;
         let mut folders: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
-        let mut bytes = 0;
+        let mut bytes = self.deleted_bytes();
+        let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
         while let Some(folder) = folders.pop().filter(|_| !gives_up() && !self.sandbox.stop.load(Ordering::Relaxed)) {
-            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            let entries = match fs::read_dir(folder) {
+                // Any amount could be hidden below a path that is too long to read.
+                Err(error) if error.kind() == io::ErrorKind::InvalidFilename => return exceeded(),
+                entries => entries,
+            };
+            for entry in entries.into_iter().flatten().flatten() {
                 let Ok(found) = entry.metadata() else { continue };
                 bytes += (found.blocks() * 512).max(ENTRY);
                 if found.is_dir() {
                     folders.push(entry.path());
                 }
                 if bytes > self.sandbox.policy.build_disk.get() {
-                    return self.is_disk_exceeded.store(true, Ordering::Relaxed);
+                    return exceeded();
                 }
             }
         }
+    }
+
+    /// Returns the size of the files on the sandbox's disk that are deleted, but still open.
+    fn deleted_bytes(&self) -> u64 {
+        let processes = fs::read_dir(&self.processes).into_iter().flatten().flatten();
+        let open =
+            processes.flat_map(|process| fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten());
+        let is_on_disk = |link: &fs::DirEntry| {
+            fs::read_link(link.path()).is_ok_and(|target| !target.to_string_lossy().starts_with("/memfd:"))
+        };
+        let files = open.filter(is_on_disk).filter_map(|link| fs::metadata(link.path()).ok());
+        let deleted = files.filter(|file| file.is_file() && file.nlink() == 0);
+        deleted.map(|file| ((file.dev(), file.ino()), file.blocks() * 512)).collect::<BTreeMap<_, _>>().values().sum()
     }
 }

@@ -137,6 +137,13 @@ pub(crate) async fn create_token(
     if !ssh_keys.is_empty() {
         check_side_by_side(&app).await?;
     }
+    let state = app.state().await?;
+    if let Some((team, (used, owner))) = namespaces.iter().find_map(|team| Some((team, state.taken_by_team(team)?))) {
+        let message = format!(
+            "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
+        );
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    }
     let now = app.clock.now();
     let secret = Secret::new(token, valid.unwrap_or_default().ends(now));
     let record = UserRecord {

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 
+use icefield_cgroup::groups_of;
 use rustix::fs::{Gid, Mode, Uid};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, LinkNameSpaceType, move_into_link_name_space, set_capabilities, set_thread_groups,
@@ -13,7 +14,6 @@ use rustix::thread::{
 
 use super::PROCESS;
 use super::order::ContainerOrder;
-use crate::cgroup::groups_of;
 use crate::data::{ReplicaHome, record};
 use crate::driver::Task;
 use crate::driver::sandbox::Doing as _;

@@ -5,6 +5,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
 use tokio::io::unix::AsyncFd;
@@ -14,7 +15,6 @@ use zeroize::Zeroizing;
 use super::hook::NetworkSetup;
 use super::order::ContainerOrder;
 use super::{CREATED, PROCESS, SECRETS};
-use crate::cgroup::{memory_kills, most_tasks, path_for_runtime, with_subgroups};
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::{Doing as _, Monitor, MonitorEvent, Podman, delete, run_tool};

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use icefield_cgroup::has_version_1;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
 
 use super::{Doing as _, delete, random_text, run_tool};
-use crate::cgroup::has_version_1;
 use crate::data::Home;
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;

@@ -11,7 +11,7 @@ use super::tasks::most_tasks;
 
 /// The control groups that an agent can create for its replicas.
 #[derive(Debug)]
-pub(crate) struct Groups {
+pub struct Groups {
     unified: Option<PathBuf>,
     memory: Option<PathBuf>,
     cpu: Option<PathBuf>,
@@ -20,7 +20,7 @@ pub(crate) struct Groups {
 
 impl Groups {
     /// Finds out which groups can be created here. `instance` distinguishes this agent from others on the machine.
-    pub(crate) fn detect(instance: &str) -> Self {
+    pub fn detect(instance: &str) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Self::within(OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")), instance)
     }
@@ -63,12 +63,12 @@ impl Groups {
     }
 
     /// Returns which limits cannot be enforced and why, if any.
-    pub(crate) fn missing(&self) -> Option<&str> {
+    pub fn missing(&self) -> Option<&str> {
         self.missing.as_deref()
     }
 
     /// Creates the groups of one replica. Returns their folders, the one that limits memory first.
-    pub(crate) fn create(&self, replica: &str, cpu: Cpu, memory: Bytes) -> io::Result<Vec<PathBuf>> {
+    pub fn create(&self, replica: &str, cpu: Cpu, memory: Bytes) -> io::Result<Vec<PathBuf>> {
         let wanted = [
             (&self.unified, setting::unified(cpu, memory, most_tasks())),
             (&self.memory, setting::memory(memory)),
@@ -91,7 +91,7 @@ impl Groups {
     }
 
     /// Removes the groups of a replica whose processes have ended, and the agent's own groups above them if those are empty.
-    pub(crate) fn remove(groups: &[PathBuf]) {
+    pub fn remove(groups: &[PathBuf]) {
         let others = groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default();
         for group in groups {
             if let Err(error) = remove_with_subgroups(group)

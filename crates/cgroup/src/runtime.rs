@@ -10,13 +10,13 @@ use super::hierarchy::{OwnGroups, own_folders};
 const MOST: usize = 256;
 
 /// True if this machine limits memory by version 1 of control groups.
-pub(crate) fn has_version_1() -> bool {
+pub fn has_version_1() -> bool {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
 }
 
 /// Returns the name by which a runtime that this process starts knows the groups of a replica.
-pub(crate) fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
+pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     let below = below_own(groups.first()?)?;
     if is_version_1(groups.first()?) {
         // The agent's group has another path in each hierarchy. A relative path begins there.
@@ -28,7 +28,7 @@ pub(crate) fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
 }
 
 /// Returns the group for the processes that run a container, given that of its replica.
-pub(crate) fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
+pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
     if is_version_1(group) {
         return Ok(group.to_owned());
     }
@@ -38,14 +38,14 @@ pub(crate) fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns the groups that Podman has made for a container within those of its replica.
-pub(crate) fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
+pub fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
     let is_podmans =
         |group: &PathBuf| group.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"libpod-"));
     with_subgroups(groups).into_iter().filter(is_podmans).collect()
 }
 
 /// Returns `groups` and the groups within them, outer ones first.
-pub(crate) fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
+pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     let mut all = groups.to_vec();
     let mut at = 0;
     while let Some(group) = all.get(at).filter(|_| all.len() < MOST) {
@@ -58,7 +58,7 @@ pub(crate) fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Returns the folders with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
 /// agent has none.
-pub(super) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
+pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
     let Some(below) = below_own(group).filter(|_| is_version_1(group)) else { return Vec::new() };
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     own_folders(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup"))

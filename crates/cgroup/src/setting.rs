@@ -2,11 +2,11 @@ use icefield_spec::{Bytes, Cpu};
 
 /// A value for one of a control group's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Setting {
-    pub(super) file: &'static str,
-    pub(super) value: String,
+pub(crate) struct Setting {
+    pub(crate) file: &'static str,
+    pub(crate) value: String,
     /// True if the group is useless without this setting.
-    pub(super) needed: bool,
+    pub(crate) needed: bool,
 }
 
 const fn setting(file: &'static str, value: String, needed: bool) -> Setting {
@@ -14,7 +14,7 @@ const fn setting(file: &'static str, value: String, needed: bool) -> Setting {
 }
 
 /// Returns the settings for version 2. One core is the default weight, 100.
-pub(super) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Setting> {
+pub(crate) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Setting> {
     let mut settings = vec![
         setting("memory.max", memory.get().to_string(), true),
         // A replica that has lost one of its processes does not work as intended, so all are killed together.
@@ -26,12 +26,12 @@ pub(super) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Settin
 }
 
 /// Returns the settings for the memory controller of version 1.
-pub(super) fn memory(memory: Bytes) -> Vec<Setting> {
+pub(crate) fn memory(memory: Bytes) -> Vec<Setting> {
     vec![setting("memory.limit_in_bytes", memory.get().to_string(), true)]
 }
 
 /// Returns the settings for the CPU controller of version 1. One core is the default share, 1024.
-pub(super) fn cpu(cpu: Cpu) -> Vec<Setting> {
+pub(crate) fn cpu(cpu: Cpu) -> Vec<Setting> {
     let shares = u128::from(cpu.millis()) * 1024 / 1000;
     vec![setting("cpu.shares", shares.clamp(2, 262_144).to_string(), true)]
 }

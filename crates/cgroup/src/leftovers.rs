@@ -7,24 +7,24 @@ use super::{memory_kills, with_subgroups};
 
 /// The processes that a program leaves in its control groups when it has ended.
 #[derive(Debug)]
-pub(crate) struct Leftovers {
+pub struct Leftovers {
     groups: Vec<PathBuf>,
     kills_before: u64,
 }
 
 impl Leftovers {
     /// Creates this for a program that has not joined `groups` yet.
-    pub(crate) fn new(groups: &[PathBuf]) -> Self {
+    pub fn new(groups: &[PathBuf]) -> Self {
         Self { groups: groups.to_vec(), kills_before: memory_kills(groups) }
     }
 
     /// True if the kernel has killed one of the program's processes because memory ran out.
-    pub(crate) fn ran_out_of_memory(&self) -> bool {
+    pub fn ran_out_of_memory(&self) -> bool {
         memory_kills(&self.groups) > self.kills_before
     }
 
     /// Kills every process in the groups and returns their number.
-    pub(crate) fn kill(&self) -> usize {
+    pub fn kill(&self) -> usize {
         let mut found = 0;
         for group in with_subgroups(&self.groups) {
             let members = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();

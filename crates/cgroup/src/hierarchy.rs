@@ -1,21 +1,21 @@
 use std::path::{Path, PathBuf};
 
 /// The folder beneath the agent's own group for all groups that Icefield creates.
-pub(super) const FOLDER: &str = "icefield";
+pub(crate) const FOLDER: &str = "icefield";
 
 /// The folders of the control groups that the calling process belongs to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct OwnGroups {
+pub(crate) struct OwnGroups {
     /// The group in version 2.
-    pub(super) unified: Option<PathBuf>,
+    pub(crate) unified: Option<PathBuf>,
     /// The group in the version 1 hierarchy that has the memory controller.
-    pub(super) memory: Option<PathBuf>,
+    pub(crate) memory: Option<PathBuf>,
     /// The group in the version 1 hierarchy that has the CPU controller.
-    pub(super) cpu: Option<PathBuf>,
+    pub(crate) cpu: Option<PathBuf>,
 }
 
 /// Returns the folders of the control groups that limit the process `pid`.
-pub(crate) fn groups_of(pid: u32) -> Vec<PathBuf> {
+pub fn groups_of(pid: u32) -> Vec<PathBuf> {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let OwnGroups { unified, memory, cpu } =
         OwnGroups::parse(&text("/proc/self/mountinfo"), &text(&format!("/proc/{pid}/cgroup")));
@@ -24,7 +24,7 @@ pub(crate) fn groups_of(pid: u32) -> Vec<PathBuf> {
 
 impl OwnGroups {
     /// Parses the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
-    pub(super) fn parse(mounts: &str, groups: &str) -> Self {
+    pub(crate) fn parse(mounts: &str, groups: &str) -> Self {
         let mut own = Self::default();
         for mount in mounts.lines().filter_map(CgroupMount::parse) {
             let find = |controller: &str| own_folder(&mount, group_of(groups, controller)?);
@@ -42,7 +42,7 @@ impl OwnGroups {
 }
 
 /// Returns the folders of a process's groups in all hierarchies, from the same files as [`OwnGroups::parse`].
-pub(super) fn own_folders(mounts: &str, groups: &str) -> Vec<PathBuf> {
+pub(crate) fn own_folders(mounts: &str, groups: &str) -> Vec<PathBuf> {
     let own = |mount: CgroupMount<'_>| {
         let group = match mount.kind {
             "cgroup2" => group_of(groups, ""),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 
 /// Returns the groups in which the kernel kills single processes for want of memory, and not all at once.
-pub(crate) fn killed_singly(groups: &[PathBuf]) -> Vec<PathBuf> {
+pub fn killed_singly(groups: &[PathBuf]) -> Vec<PathBuf> {
     let is_single = |group: &&PathBuf| {
         // Only version 1 has the first file. In version 2, the second one says it.
         group.join("memory.oom_control").exists()
@@ -16,7 +16,7 @@ pub(crate) fn killed_singly(groups: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 /// Returns how many processes the kernel has killed in the groups for want of memory. The counter has the same name in both versions.
-pub(crate) fn memory_kills(groups: &[PathBuf]) -> u64 {
+pub fn memory_kills(groups: &[PathBuf]) -> u64 {
     let counters = groups.iter().flat_map(|group| [group.join("memory.events"), group.join("memory.oom_control")]);
     let count = |path: PathBuf| {
         let text = fs::read_to_string(path).ok()?;
@@ -26,7 +26,7 @@ pub(crate) fn memory_kills(groups: &[PathBuf]) -> u64 {
 }
 
 /// Returns the name and the id of the process that the kernel has killed last in one of the groups, if its log can be read.
-pub(crate) fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
+pub fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
     /// The largest record of the kernel's log, and the most records that are read.
     const RECORD: usize = 8 << 10;
     const RECORDS: usize = 100_000;

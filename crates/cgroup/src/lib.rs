@@ -1,0 +1,20 @@
+//! Memory and CPU limits by control groups, where this process may create them. Agents limit replicas with them, and
+//! git endpoints builds.
+//!
+//! Groups are created beneath the agent's own, so that limits of the agent also apply to its replicas:
+//! `OWN/icefield/INSTANCE/REPLICA`. Version 2 is used if its controllers are delegated there, else version 1.
+
+mod group;
+mod hierarchy;
+mod leftovers;
+mod memory_kills;
+mod runtime;
+mod setting;
+mod tasks;
+
+pub use group::Groups;
+pub use hierarchy::groups_of;
+pub use leftovers::Leftovers;
+pub use memory_kills::{killed_singly, last_killed, memory_kills};
+pub use runtime::{group_for_monitor, groups_of_container, has_version_1, path_for_runtime, with_subgroups};
+pub use tasks::most_tasks;

@@ -1,0 +1,30 @@
+//! Pushes that were interrupted between their apply and their verdict, because an endpoint died or a token was revoked. Git has
+//! told the pusher that they failed, so they are taken back.
+
+use std::collections::BTreeSet;
+
+use icefield_api::{RepositoryChange, RepositoryStep};
+use icefield_spec::{Millis, Timestamp};
+
+use crate::{Command, State};
+
+/// The time that a step of a push may still be on its way when the push's lease ends.
+const MARGIN: Millis = Millis::new(2_000);
+
+/// Returns the next command for an interrupted push. `undone` has the turns for which the way back was proposed. It is proposed only
+/// once: if the state refuses it, the branch follows what runs instead.
+pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> Option<Command> {
+    let (name, trial) = state.repositories.iter().find_map(|(name, repository)| {
+        let trial = repository.trial.as_ref()?;
+        let goes_on = repository.queue.iter().any(|turn| turn.id == trial.turn && turn.until + MARGIN > now);
+        (!goes_on).then_some((name, trial))
+    })?;
+    if undone.insert(trial.turn)
+        && let Some(undo) = state.undo_trial(name, trial, now)
+    {
+        return Some(undo);
+    }
+    undone.remove(&trial.turn);
+    let change = RepositoryChange { turn: trial.turn, step: RepositoryStep::Settle };
+    Some(Command::Repository { at: now, name: name.clone(), by: String::new(), change })
+}
