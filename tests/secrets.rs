@@ -153,9 +153,12 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET") {
         let path = operation.path.replace("{service}", "web").replace("{node}", "n1").replace("{index}", "0");
         let path = path.replace("{job}", "migrate").replace("{base}", "std").replace("{version}", &version);
+        let path = path.replace("{declaration}", "shop").replace("{repository}", "shop");
         let (status, body) = fetch(&http, &format!("{}{path}", cluster.url("s1")), Some(&token));
         assert!(
-            status == 200 || ["node-", "base-", "package"].iter().any(|of| operation.id.starts_with(of)),
+            status == 200
+                || operation.access == icefield_api::Access::Server
+                || ["node-", "base-", "package"].iter().any(|of| operation.id.starts_with(of)),
             "{path}: {status} {body}"
         );
         search.bytes(&path, body.as_bytes());

@@ -104,7 +104,8 @@ fn ctrl_c_ends_the_build_within_a_second_with_bwrap_with_nix() {
         let mut git = anna.command(&["push", &url, "main"]).stderr(Stdio::piped()).process_group(0).spawn().unwrap();
         let mut lines = BufReader::new(git.stderr.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap().contains("silent from now on")) && is_running(&mark));
-        kill_process_group(Pid::from_child(&git), Signal::INT).unwrap();
+        // Git ends in the same way as by SIGINT, which it ignores if the tests run in the background of a script.
+        kill_process_group(Pid::from_child(&git), Signal::TERM).unwrap();
         let start = Instant::now();
         git.wait().unwrap();
         while is_running(&mark) {

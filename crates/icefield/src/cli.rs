@@ -122,7 +122,7 @@ pub(crate) enum Command {
     Plan(commands::plan::PlanArgs),
     Apply(commands::apply::ApplyArgs),
     Declaration(commands::declaration::DeclarationsArgs),
-    Follow(commands::follow::FollowArgs),
+    Follow(commands::follow::FollowBranchArgs),
     Git(commands::git::GitArgs),
     Rollout(commands::rollout::RolloutArgs),
     Restart(commands::restart::RestartArgs),

@@ -29,6 +29,10 @@ fn every_example_can_be_checked_and_planned() {
     let mut count = 0;
     for entry in fs::read_dir(repository("examples")).unwrap() {
         let example = entry.unwrap().path();
+        // A flake is deployed by a push, which tests/platforms does.
+        if example.ends_with("flake") {
+            continue;
+        }
         let checked = icefield(&["check"], &example);
         assert_eq!(checked.status.code(), Some(0), "{}: {checked:?}", example.display());
         // 2 says that there are changes, and 1 that something fits nowhere.

@@ -19,7 +19,7 @@ use crate::{connect, output, render};
 /// The cluster fetches the branch, applies each new commit with your rights, and undoes or reports changes by other means. The
 /// command waits for the first round. Without a URL, it lists what is followed. At least one server must run `icefield git serve`.
 #[derive(Debug, Args)]
-pub(crate) struct FollowArgs {
+pub(crate) struct FollowBranchArgs {
     /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH; also http:// and git://
     url: Option<GitUrl>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ enum Drift {
     Report,
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowArgs) -> Result<u8, CommandError> {
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
     let declaration = arguments.part.declaration.clone();
     let name = DeclarationName::describe(declaration.as_ref());
@@ -99,7 +99,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowArgs) -> Result<u8, C
     })
 }
 
-impl FollowArgs {
+impl FollowBranchArgs {
     fn follow(&self, url: &GitUrl, secret: &str) -> Result<Follow, CommandError> {
         let mut signers = Vec::new();
         for file in &self.signer {

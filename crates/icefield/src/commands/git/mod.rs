@@ -39,10 +39,10 @@ enum GitCommand {
     Authority,
     Serve(Box<GitServeArgs>),
     /// Prints the line of authorized_keys for a user's key; it is the AuthorizedKeysCommand of the system's sshd
-    Keys(KeyArgs),
+    Keys(SshdKeyArgs),
     /// Runs the command of a user whom sshd has let in
     #[command(hide = true)]
-    Shell(KeyArgs),
+    Shell(SshdKeyArgs),
     /// Answers one request of an endpoint
     #[command(hide = true)]
     Session {
@@ -57,7 +57,7 @@ enum GitCommand {
 
 /// A key that has reached the system's sshd.
 #[derive(Debug, Args)]
-struct KeyArgs {
+struct SshdKeyArgs {
     /// The endpoint's socket
     #[arg(long, value_name = "PATH")]
     socket: PathBuf,
@@ -67,7 +67,7 @@ struct KeyArgs {
     key: String,
 }
 
-impl KeyArgs {
+impl SshdKeyArgs {
     fn ask(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
         let key: SshKey =
             format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
