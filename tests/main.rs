@@ -34,6 +34,7 @@ mod logs;
 mod machine;
 mod namespaces;
 mod nix;
+mod observe;
 mod packages;
 mod peers;
 mod placing;

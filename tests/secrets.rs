@@ -150,15 +150,16 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         Keyring::new(KeyringContent { credential: None, ..held }).http(HttpOptions::default(), ExpectedPeer::Server);
     let history = cluster.environment.json(["history", "--json"]);
     let version = history["entries"][0]["version"].to_string();
-    for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET") {
+    // The live view has no end, and only parts of the status.
+    for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET" && operation.id != "live") {
         let path = operation.path.replace("{service}", "web").replace("{node}", "n1").replace("{index}", "0");
         let path = path.replace("{job}", "migrate").replace("{base}", "std").replace("{version}", &version);
-        let path = path.replace("{declaration}", "shop").replace("{repository}", "shop");
+        let path = path.replace("{declaration}", "shop").replace("{repository}", "shop").replace("{kind}", "services");
         let (status, body) = fetch(&http, &format!("{}{path}", cluster.url("s1")), Some(&token));
         assert!(
             status == 200
                 || operation.access == icefield_api::Access::Server
-                || ["node-", "base-", "package"].iter().any(|of| operation.id.starts_with(of)),
+                || ["node-", "base-", "package", "replica-"].iter().any(|of| operation.id.starts_with(of)),
             "{path}: {status} {body}"
         );
         search.bytes(&path, body.as_bytes());

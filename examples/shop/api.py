@@ -1,5 +1,7 @@
 """The shop's rules: what can be ordered, and what becomes of an order."""
 
+import os
+
 from common import serve, sql
 
 ITEMS = ["ice", "snow", "fog"]
@@ -13,7 +15,9 @@ def handle(method, path, body):
     if path == "/orders":
         if body.get("item") not in ITEMS:
             return 400, {"error": "the shop has " + ", ".join(ITEMS)}
-        [order] = sql("insert into orders (item, state) values (?, 'ordered') returning *", body["item"])
+        # This release has a mistake that no health check finds, to try out the dashboard.
+        state = "status" if os.environ["RELEASE"] == "faulty" else "state"
+        [order] = sql(f"insert into orders (item, {state}) values (?, 'ordered') returning *", body["item"])
         return 200, order
     if path == "/take":
         taken = sql(

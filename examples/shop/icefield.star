@@ -6,7 +6,8 @@
 # The store has its orders on a volume, and runs statements for whoever knows its password, a secret. They start in order:
 # the store, the job that makes its tables, then what needs these.
 #
-# Start it with `icefield dev examples/shop`, then open the address that `icefield status web` shows.
+# Start it with `icefield dev examples/shop`, then open the address that `icefield status web` shows, and the dashboard.
+# After `icefield apply examples/shop -D release=faulty`, orders fail.
 
 load("lib.star", "python_service")
 
@@ -32,6 +33,9 @@ python_service(
     # Nobody sees two titles at once: all new ones start beside the old ones, then discovery switches.
     update = blue_green(keep = "10s", deadline = "30s"),
 )
+
+# Of a thousand requests, one may fail or be slow.
+slo("checkout", service = "web", objective = 99.9, latency = "300ms", window = "30d")
 
 # Nobody knows the password before `icefield secret set store-password`; `icefield dev` makes one up.
 password = {"STORE_PASSWORD": secret("store-password")}
@@ -90,3 +94,17 @@ service(
     memory = "32MiB",
     volumes = {"data": volume()},
 )
+
+# The machines' own metrics, for a Prometheus. On Debian: -D node_exporter=prometheus-node-exporter
+exporter = var("node_exporter", default = "")
+if exporter:
+    service(
+        "node-exporter",
+        run = exec([exporter, "--web.listen-address=$ICEFIELD_ADDRESS:$PORT_HTTP"]),
+        daemon = True,
+        cpu = "50m",
+        memory = "64MiB",
+        ports = {"http": dynamic()},
+        health = tcp("http"),
+        metrics = http("/metrics", port = "http"),
+    )

@@ -1,7 +1,7 @@
 # What the shop's web programs have in common.
 
 def python_service(name, tier, replicas, uses = [], after = [], env = {}, volumes = {}, update = rolling(deadline = "30s")):
-    """Runs NAME.py on machines of a tier, with a port and a health check. What it uses is there before it is."""
+    """Runs NAME.py on machines of a tier, with a port, a health check and metrics. What it uses is there before it is."""
     service(
         name,
         run = exec(["python3", name + ".py"]),
@@ -20,4 +20,6 @@ def python_service(name, tier, replicas, uses = [], after = [], env = {}, volume
         move_cost = 5,
         health = http("/health", port = "http", every = "1s"),
         update = update,
+        metrics = http("/metrics", port = "http"),
+        deadline = "100ms",
     )

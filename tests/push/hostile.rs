@@ -111,6 +111,11 @@ fn hostile_repositories_are_refused_with_bwrap() {
     eve.refused("shop", "main", "was not made from this commit");
     assert_has(&environment.ok(["git", "list"]), &["no repository"]);
 
+    hooks_do_not_run(&environment, &eve);
+    cluster.stop();
+}
+
+fn hooks_do_not_run(environment: &TestEnvironment, eve: &Pusher) {
     let proof = environment.path("hook-has-run");
     let hook = format!("#!/bin/sh\ntouch {}\n", proof.display());
     let settings = format!(
@@ -129,7 +134,6 @@ fn hostile_repositories_are_refused_with_bwrap() {
     eve.ok(&["commit", "-q", "-m", "hooks"]);
     eve.push("shop", "main");
     assert!(!fs::exists(proof).unwrap());
-    cluster.stop();
 }
 
 #[test]

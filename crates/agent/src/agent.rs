@@ -22,6 +22,7 @@ use crate::data::{Home, access};
 use crate::discovery::Discovery;
 use crate::driver::{DriverHost, Drivers};
 use crate::generation::GenerationChoice;
+use crate::metrics::Meter;
 use crate::replica::{Launcher, free_address};
 use crate::shutdown::Shutdown;
 use crate::systemd::Systemd;
@@ -107,12 +108,17 @@ impl Agent {
             Some(address) => Some(bind(&home, address).await?),
             None => None,
         };
-        let mut agent_loop = AgentLoop::new(config, launcher, generation, discovery, activation);
+        let metrics = match config.metrics {
+            Some(address) => Some(bind(&home, address).await?),
+            None => None,
+        };
+        let meter = Meter::new(config.node.clone(), home, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
+        let mut agent_loop = AgentLoop::new(config, launcher, generation, discovery, activation, meter);
         agent_loop.adopt().await.map_err(|source| folder(&data, source))?;
         let alarm = || Alarm::new().map_err(AgentError::Timer);
         let alarms = Alarms { work: alarm()?, heartbeats: alarm()? };
         let (shutdown, requested) = oneshot::channel();
-        let work = tokio::spawn(agent_loop.run(Listeners { listener, api, cache }, alarms, requested));
+        let work = tokio::spawn(agent_loop.run(Listeners { listener, api, cache, metrics }, alarms, requested));
         Ok(Self { api, shutdown: Some(shutdown), work, dns, _lock: lock })
     }
 

@@ -29,6 +29,8 @@ pub struct AgentConfig {
     pub address: Host,
     /// The address of the agent's own API, which only servers use; port 0 takes a free one.
     pub listen: SocketAddr,
+    /// The address at which anybody can scrape the node's metrics; `None` leaves that to the servers.
+    pub metrics: Option<SocketAddr>,
     /// The resources of the machine.
     pub capacity: Capacity,
     /// The working folder of `exec` programs; without one, each replica has its own.

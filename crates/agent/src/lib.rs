@@ -21,6 +21,7 @@ mod files;
 mod generation;
 mod guest;
 mod log_sinks;
+mod metrics;
 mod probe;
 mod process;
 mod replica;

@@ -65,6 +65,9 @@ pub struct ApplyResponse {
     pub version: StateVersion,
     /// The changes. They are not stored: the answer to a repeated request shows what is still to change.
     pub report: PlanReport,
+    /// The id of the apply's trace, if the cluster exports traces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<String>,
 }
 
 /// The specs that were put in force, newest first.

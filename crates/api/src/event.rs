@@ -47,11 +47,13 @@ pub enum EventKind {
     Secret,
     /// An operator's note.
     Note,
+    /// An objective is about to be missed, or is safe again; or an alert was not delivered.
+    Objective,
 }
 
 impl EventKind {
     /// All kinds.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Apply,
         Self::Placement,
         Self::Replica,
@@ -62,6 +64,7 @@ impl EventKind {
         Self::Trust,
         Self::Secret,
         Self::Note,
+        Self::Objective,
     ];
 
     /// Returns the kind's word in JSON.
@@ -77,6 +80,7 @@ impl EventKind {
             Self::Trust => "trust",
             Self::Secret => "secret",
             Self::Note => "note",
+            Self::Objective => "objective",
         }
     }
 }

@@ -11,6 +11,8 @@ mod base;
 mod bounded;
 mod checked_text;
 mod closure_peers;
+mod counters;
+mod dashboard;
 mod declaration;
 mod drain;
 mod driver;
@@ -25,6 +27,7 @@ mod heartbeat;
 mod idempotency;
 mod job;
 mod join_token;
+mod kpi;
 mod line;
 mod local;
 mod log_entry;
@@ -44,13 +47,16 @@ mod repository;
 mod request_kind;
 mod role;
 mod rollout;
+mod sample;
 mod scale;
 mod secret;
+mod series;
 mod server;
 mod session;
 mod stale;
 mod state_version;
 mod status;
+mod trace_parent;
 mod trouble;
 mod trust;
 mod usage;
@@ -66,6 +72,14 @@ pub use audit::{AuditBreak, AuditEntry, AuditFacts, AuditLog};
 pub use base::{BaseHistory, BaseRolloutAnswer, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState};
 pub use checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use closure_peers::{ClosurePeer, ClosurePeers};
+pub use counters::{
+    LastExit, NetworkCounters, NodeCounters, ProcessCounters, ReplicaCounters, ScrapeTargets, TargetGroup,
+    VolumeCounters,
+};
+pub use dashboard::{
+    CallerStatus, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, LoginAnswer, LoginOptions,
+    LoginRequest, NodeReplicas, ServiceDetail,
+};
 pub use declaration::{Declaration, Release, Releases};
 pub use drain::{Bond, DrainFate, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
 pub use driver::{Driver, InvalidDriver};
@@ -82,6 +96,7 @@ pub use job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunAnswer, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,
 };
 pub use join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
+pub use kpi::{Alert, Kpis, ObjectiveStatus, ServiceKpis, Severity};
 pub use line::Line;
 pub use local::{admit_local, is_local_url};
 pub use log_entry::{LogEntry, TIMED_LOG};
@@ -106,11 +121,13 @@ pub use repository::{
 pub use request_kind::{BodySize, RequestKind};
 pub use role::Role;
 pub use rollout::{RolloutAction, RolloutAnswer, RolloutEntry, RolloutHistory, RolloutPhase};
+pub use sample::{NodeSample, RoundTrips, SampleOrder, ServiceSample};
 pub use scale::{PlannedScale, Scale, ScaleAnswer, ScaleRequest};
 pub use secret::{
     BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, SecretAnswer, SecretList, SecretRequest, SecretStatus,
     SecretValue, ServerKeyRequest,
 };
+pub use series::{BlockPage, HistoryBlocks, SeriesSource, TimeSeries};
 pub use server::{JoinAnswer, JoinRequest, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
 pub use session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
 pub use stale::Stale;
@@ -119,6 +136,7 @@ pub use status::{
     HoldStatus, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RolloutStatus, ServerStatus, ServiceStatus,
     Status,
 };
+pub use trace_parent::{InvalidTraceParent, TraceParent};
 pub use trouble::{FullDisk, Trouble, TroubleKind};
 pub use trust::{AuthorityStatus, CaStatus, RotateRequest, RotationPhase, TrustAnswer, TrustRevisions};
 pub use usage::{NodeUsage, ReplicaUsage, Usage};

@@ -25,6 +25,8 @@ pub struct Operation {
     /// True if its requests carry an idempotency key: they change the replicated state, and each is carried out once
     /// however often it arrives.
     pub is_write: bool,
+    /// True if the server that is asked answers from its own state, and does not forward the request to the leader.
+    pub is_local: bool,
     /// The longest time that a server works on an answer, if that is more than a few seconds.
     pub work: Duration,
     /// The query parameters, each with its description.
@@ -91,6 +93,7 @@ const fn declare(
         kind,
         body: BodySize::Small,
         is_write,
+        is_local: false,
         work: Duration::ZERO,
         query: &[],
         request: None,
@@ -113,6 +116,12 @@ impl Operation {
     /// Sets the longest time that a server works on an answer, in seconds.
     pub(crate) const fn works_for(mut self, seconds: u64) -> Self {
         self.work = Duration::from_secs(seconds);
+        self
+    }
+
+    /// Declares that each server answers by itself.
+    pub(crate) const fn local(mut self) -> Self {
+        self.is_local = true;
         self
     }
 

@@ -17,15 +17,17 @@ use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, 
 use crate::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
-    BaseRolloutAnswer, CaStatus, ClosurePeers, Done, DrainReport, EndedLogs, EndpointChanges, EnrolAnswer,
-    EnrolRequest, Events, FilePart, FollowRequest, Follows, GitCredential, GitUser, Heartbeat, HeartbeatReply, History,
-    HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens,
-    NodeAction, NodeHistory, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress,
-    PastGeneration, PlanReport, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop,
-    RegistryLogin, RegistryLoginRequest, Releases, RenewAnswer, RenewRequest, Repositories, Repository,
-    RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep, ScaleAnswer,
-    ScaleRequest, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceEndpoints,
-    ServiceExplanation, SessionRequest, SshKeys, Status, Text, TrustAnswer, TypedOperation, Usage, UserTokenRequest,
+    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, Done, DrainReport, EndedLogs, EndpointChanges,
+    EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest, Follows,
+    GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer,
+    JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions,
+    LoginRequest, NodeAction, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest,
+    Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer, RebalanceProposal, RebalanceRequest,
+    RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, Releases, RenewAnswer, RenewRequest,
+    Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest,
+    RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList,
+    SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceDetail, ServiceEndpoints, ServiceExplanation,
+    SessionRequest, SshKeys, Status, Text, TimeSeries, TrustAnswer, TypedOperation, Usage, UserTokenRequest,
     UserTokenRotation, UserTokens, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
@@ -303,4 +305,51 @@ operations! {
     SetFollow(FollowRequest) -> Follows = post("follow", "/v1/follows", Deployer, Write);
     /// Begins or ends a round of a followed branch, or makes one due.
     StepRound(RoundStep) -> RoundAnswer = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
+
+    /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
+    GetMetrics() -> Text = get("metrics", "/metrics", Viewer, Read).local().works_for(30);
+    /// Returns the metrics of a node and of its replicas as OpenMetrics.
+    GetNodeMetrics() -> Text = get("node-metrics", "/v1/nodes/{node}/metrics", Viewer, Stream).local();
+    /// Returns a replica's own metrics as it serves them.
+    GetReplicaMetrics() -> Text =
+        get("replica-metrics", "/v1/services/{service}/replicas/{index}/metrics", Viewer, Stream).local();
+    /// Lists the targets for the service discovery of Prometheus: `servers`, `nodes` or `services`.
+    ListScrapeTargets() -> ScrapeTargets = get("scrape-targets", "/v1/targets/{kind}", Viewer, Read)
+        .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
+    /// Reports the measurements of a node, and returns what to measure next.
+    SendSample(NodeSample) -> SampleOrder =
+        post("sample", "/v1/nodes/{node}/sample", Node, NodePlan).body(BodySize::Heartbeat).changes_nothing();
+    /// Returns the measurements of a subject over time.
+    GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().works_for(5).query(&[
+        ("service", "A service. Without it and without `node`, the subject is the cluster."),
+        ("replica", "The index of a replica of that service."),
+        ("node", "A node."),
+        ("since", "The length of the time until now, such as `6h`; one hour by default."),
+        ("points", "The most points; 240 by default, at most 3000."),
+    ]);
+    /// Returns the key performance indicators and the objectives of services.
+    GetKpis() -> Kpis = get("kpis", "/v1/kpis", Viewer, Compute).works_for(60).query(&[
+        ("service", "Only this service."),
+        ("since", "The length of the time until now, such as `7d`; 24 hours by default."),
+    ]);
+    /// Lists the blocks of this server's history.
+    ListBlocks() -> HistoryBlocks = get("blocks", "/v1/blocks", Server, Read).local().query(&[("recent", "`true` for only those of the last half hour.")]);
+    /// Returns a part of a block of this server's history.
+    GetBlock() -> BlockPage =
+        get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "The last subject of the part before.")]);
+    /// Returns the status of one service, with the programs of its revisions.
+    GetService() -> ServiceDetail = get("service", "/v1/services/{service}", Viewer, Read);
+    /// Lists the replicas on a node.
+    ListNodeReplicas() -> NodeReplicas = get("node-replicas", "/v1/nodes/{node}/replicas", Viewer, Read);
+    /// Follows the nodes and the services, as server-sent events with JSON.
+    WatchFleet() -> Text = get("live", "/v1/live", Viewer, Stream);
+    /// Evaluates Starlark files; changes nothing.
+    Evaluate(EvaluateRequest) -> EvaluateAnswer =
+        post("evaluate", "/v1/evaluate", Deployer, Compute).body(BodySize::Part).works_for(30).changes_nothing();
+    /// Returns the caller's name and rights.
+    GetCaller() -> CallerStatus = get("caller", "/v1/caller", Viewer, Read);
+    /// Returns the ways to log in besides a token.
+    GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).local().works_for(10);
+    /// Exchanges the code of a provider of OpenID Connect for a token.
+    LogIn(LoginRequest) -> LoginAnswer = post("login", "/v1/login", Anyone, Read).works_for(20).changes_nothing();
 }

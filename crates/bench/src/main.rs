@@ -171,6 +171,9 @@ enum Figure {
     /// 5,000 simulated agents and 50,000 replicas on three servers: goals 20,000 committed placements per second, and
     /// at most a quarter of a core and 512 MiB for each server once nothing changes
     Scale(scale::ScaleArguments),
+    /// The history and the dashboard of that fleet: goals 300 MiB, 2 GiB of disk, 10 % of a core, and 1 s to draw and to
+    /// follow; 300 kB and 500 ms for the first page; 0.05 % of a core for an agent's metrics
+    Observe(scale::observe::ObserveArguments),
     /// Time to evaluate and place examples/fleet and write it as Nix files: goal 2 s
     Compile {
         /// Number of runs
@@ -325,6 +328,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
                 print(common, &raft_writes::measure(common, (*clients).max(1), (*rounds).max(1), each).await?)
             }
             Figure::Scale(arguments) => print(common, &scale::measure(common, *arguments).await?),
+            Figure::Observe(arguments) => print(common, &scale::observe::measure(common, *arguments).await?),
             Figure::Compile { runs } => print(common, &compile::measure(common, *runs)?),
             Figure::NixEvals { nodes, sample } => {
                 print(common, &nix_evals::measure(common, (*nodes).max(3), (*sample).max(1)).await?)

@@ -14,6 +14,12 @@ use crate::{Common, Failure};
 /// The token that all these servers accept.
 static TOKEN: LazyLock<LocalToken> = LazyLock::new(|| LocalToken::generate().expect("there are random numbers"));
 
+/// Returns the servers' token.
+pub(crate) fn token() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| TOKEN.reveal().to_string());
+    &TEXT
+}
+
 /// Returns the authorization header line with the servers' token.
 pub(crate) fn authorization() -> &'static str {
     static LINE: LazyLock<String> = LazyLock::new(|| format!("authorization: Bearer {}\r\n", TOKEN.reveal()));
@@ -39,6 +45,11 @@ pub(crate) struct ServerGroup {
 impl ServerGroup {
     /// Starts the servers and waits until one leads.
     pub(crate) async fn start(common: &Common) -> Result<Self, Failure> {
+        Self::start_with(common, &[]).await
+    }
+
+    /// Like [`start`](Self::start()), with a copy of `files` in the folder of each server.
+    pub(crate) async fn start_with(common: &Common, files: &[&Path]) -> Result<Self, Failure> {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;
         let addresses = reserve_addresses(3)?;
@@ -48,6 +59,11 @@ impl ServerGroup {
         std::fs::write(home.path().join("token"), TOKEN.reveal())?;
         let mut group = Self { servers: Processes::default(), addresses, client, home };
         for at in 0..group.addresses.len() {
+            for file in files {
+                let folder = group.home.path().join(format!("s{at}"));
+                std::fs::create_dir_all(&folder)?;
+                std::fs::copy(file, folder.join(file.file_name().ok_or("a file without a name")?))?;
+            }
             group.servers.push(server(&binary, at, &group.addresses[at], &peers, group.home.path())?);
         }
         let began = Instant::now();

@@ -15,7 +15,9 @@ mod keyring;
 mod untrusted;
 
 pub use body::read_body;
-pub use client::{Client, ClientError, LogLine, LogLines, LogRequest, LogStream, Session, SessionError};
+pub use client::{
+    Client, ClientError, LogLine, LogLines, LogRequest, LogStream, MetricsOf, Session, SessionError, TracedGeneration,
+};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
     Applicant, AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList,

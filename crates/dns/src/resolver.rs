@@ -10,18 +10,35 @@ use crate::client::Client;
 use crate::forward::{Forward, Forwarder};
 use crate::zone::Zone;
 
+/// The numbers of queries that a server has got.
+#[derive(Debug, Default)]
+pub struct QueryCounts([AtomicU64; 3]);
+
+impl QueryCounts {
+    /// Returns the numbers of queries that were answered here, forwarded, and dropped.
+    pub fn get(&self) -> [u64; 3] {
+        self.0.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+}
+
 /// Answers all queries: those for the cluster's names from its zone, and others by forwarding them.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     zone: Arc<RwLock<Zone>>,
     forwarder: Forwarder,
     rotation: AtomicU64,
+    pub(crate) counts: Arc<QueryCounts>,
 }
 
 impl Resolver {
     /// Creates the resolver of a server at `address`. `seed` determines which of several equal records comes first at the start.
     pub(crate) fn new(zone: Arc<RwLock<Zone>>, forward: &Forward, address: SocketAddr, seed: u64) -> Self {
-        Self { zone, forwarder: Forwarder::new(forward, address), rotation: AtomicU64::new(seed) }
+        Self {
+            zone,
+            forwarder: Forwarder::new(forward, address),
+            rotation: AtomicU64::new(seed),
+            counts: Arc::default(),
+        }
     }
 
     /// Answers a query into `out`. Returns false if it must not be answered.
@@ -46,14 +63,22 @@ impl Resolver {
         let recursive = client == Client::Local && self.forwarder.has_resolvers();
         let context = QueryContext { transport, rotation, recursive, client };
         let zone = self.zone.read().unwrap_or_else(PoisonError::into_inner);
-        match answer(&zone, query, context, out) {
+        let verdict = match answer(&zone, query, context, out) {
             // A client that does not ask for recursion is a resolver itself, and forwarding its queries could create a loop.
             Verdict::Outside if !context.recursive || !wants_recursion(query) => {
                 refuse(query, Rcode::REFUSED, context.recursive, out);
                 Verdict::Answered
             }
             verdict => verdict,
-        }
+        };
+        let [answered, forwarded, dropped] = &self.counts.0;
+        let count = match verdict {
+            Verdict::Answered => answered,
+            Verdict::Outside => forwarded,
+            Verdict::Drop => dropped,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        verdict
     }
 
     /// Forwards a query to other resolvers, and writes their answer to `out`.

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use crate::answer::{Transport, Verdict};
 use crate::client::Client;
 use crate::forward::Forward;
-use crate::resolver::Resolver;
+use crate::resolver::{QueryCounts, Resolver};
 use crate::tcp;
 use crate::zone::Zone;
 
@@ -37,6 +37,7 @@ pub enum DnsError {
 #[derive(Debug)]
 pub struct DnsServer {
     address: SocketAddr,
+    queries: Arc<QueryCounts>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -56,6 +57,7 @@ impl DnsServer {
         let (udp, tcp) = bind(address).map_err(listen)?;
         let address = tcp.local_addr().map_err(listen)?;
         let resolver = Resolver::new(zone, forward, address, seed);
+        let queries = Arc::clone(&resolver.counts);
         let runtime = Builder::new_current_thread().enable_all().build().map_err(listen)?;
         let (stop, stopped) = oneshot::channel();
         let serve = move || {
@@ -73,7 +75,12 @@ impl DnsServer {
             });
         };
         let thread = std::thread::Builder::new().name("dns".into()).spawn(serve).map_err(listen)?;
-        Ok(Self { address, stop: Some(stop), thread: Some(thread) })
+        Ok(Self { address, queries, stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// Returns the numbers of its queries, which go on counting.
+    pub fn queries(&self) -> Arc<QueryCounts> {
+        Arc::clone(&self.queries)
     }
 
     /// Returns the address that the server listens on.

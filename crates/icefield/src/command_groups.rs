@@ -3,9 +3,10 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The groups of commands, and the commands in each, in the order in which people need them.
-pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
     ("Start here", &["dev", "check", "docs", "login", "import", "completions"]),
     ("Look at a cluster", &["status", "watch", "logs", "explain", "events", "history", "show", "diff"]),
+    ("See how well it does", &["dashboard", "kpi", "metrics"]),
     ("Reach into running replicas", &["exec", "cp", "port-forward", "top"]),
     (
         "Change a cluster",

@@ -15,6 +15,7 @@ mod commands;
 mod connect;
 mod daemon;
 mod dev;
+mod dropped_files;
 mod environment;
 mod event_filter;
 mod followed;

@@ -44,7 +44,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
 
 /// The call that declared a path of the spec, and the argument at fault.
 struct Culprit<'a> {
-    /// The kind of the declaration, or `None` for the placement policy, which exists only once.
+    /// The kind of the declaration, or `None` for the placement policy and the telemetry, which exist only once.
     kind: Option<Kind>,
     origin: &'a Origin,
     field: &'a str,
@@ -55,6 +55,8 @@ fn culprit<'a>(declarations: &'a Declarations, path: &'a str) -> Option<Culprit<
     let (head, rest) = path.split_once('.')?;
     let (kind, origin, rest) = if head == "policy" {
         (None, declarations.policy.as_ref()?, rest)
+    } else if head == "telemetry" {
+        (None, declarations.telemetry.as_ref()?, rest)
     } else {
         let kind = Kind::from_field(head)?;
         let (name, rest) = rest.split_once('.').unwrap_or((rest, "name"));
@@ -84,6 +86,8 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
     let consequence = match field {
         "run" | "env" | "health" => is_service && broken(&["ports", "env", "files"]),
         "files" => broken(&["ports", "volumes", "env"]) || declarations.any_broken(Kind::Services, "ports"),
+        "metrics" => broken(&["ports"]),
+        "deadline" | "name" => broken(&["metrics"]),
         "spread" => broken(&["replicas", "daemon"]),
         "reserve" => broken(&["cpu", "memory", "resources"]),
         "uses" | "keep_with" | "keep_from" => declarations.any_broken(Kind::Services, "name"),
@@ -105,9 +109,10 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
 }
 
 fn parameter(kind: Option<Kind>, field: &str) -> Option<Step> {
-    let function = kind.map_or("placement", Kind::word);
-    let doc = &FUNCTIONS.iter().find(|other| other.doc.name == function)?.doc;
-    let position = doc.parameters.iter().position(|parameter| parameter.name == field)?;
+    let functions = kind.map_or(["placement", "telemetry"], |kind| [kind.word(); 2]);
+    let mut docs = FUNCTIONS.iter().map(|function| &function.doc).filter(|doc| functions.contains(&doc.name));
+    let (doc, position) =
+        docs.find_map(|doc| Some((doc, doc.parameters.iter().position(|parameter| parameter.name == field)?)))?;
     Some(Step::Parameter { name: doc.parameters[position].name, position })
 }
 

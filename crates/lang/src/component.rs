@@ -1,7 +1,7 @@
 use icefield_spec::{
-    Affinity, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, Image, Name, NixModule, Package,
-    Port, Prefer, ProcessSettings, RestartPolicy, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync,
-    Update, Volume,
+    Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint, Image,
+    Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy, Run, Schedule, SinkTarget,
+    Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
 };
 
 /// A value that one function of the language makes for an argument of another.
@@ -38,6 +38,9 @@ pub(crate) enum Component {
     Image(Image),
     Mount(ContainerMount),
     LogSink(SinkTarget),
+    Prometheus(HttpEndpoint),
+    Alerts(AlertReceiver),
+    Login(OpenIdProvider),
 }
 
 /// Nix code. It comes from a file, whose path is relative to the root file's folder, or is written in the declaration.

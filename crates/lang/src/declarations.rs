@@ -5,6 +5,7 @@ use icefield_spec::{Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota,
 
 use crate::call::Call;
 use crate::call_site::{CallSite, Location, Step};
+use crate::functions::objective::LooseObjective;
 use crate::report::Report;
 
 /// The declarations so far, and the place of each.
@@ -17,6 +18,10 @@ pub(crate) struct Declarations {
     pub(crate) incomplete: bool,
     /// The call that declared the placement policy.
     pub(crate) policy: Option<Origin>,
+    /// The call that declared the telemetry.
+    pub(crate) telemetry: Option<Origin>,
+    /// The objectives that are not part of their services yet.
+    pub(crate) objectives: Vec<LooseObjective>,
     origins: HashMap<(Kind, ServiceName), Origin>,
     /// The fields that are invalid in at least one declaration of a kind. A declaration without a valid name is not in
     /// the spec at all.
@@ -45,7 +50,7 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    fn take(call: &mut Call<'_, '_>) -> Self {
+    pub(crate) fn take(call: &mut Call<'_, '_>) -> Self {
         Self {
             site: Rc::clone(&call.site),
             broken: std::mem::take(&mut call.broken),
@@ -62,6 +67,8 @@ impl Default for Declarations {
             cluster: None,
             incomplete: false,
             policy: None,
+            telemetry: None,
+            objectives: Vec::new(),
             origins: HashMap::new(),
             broken: HashSet::new(),
             count: 0,

@@ -4,6 +4,7 @@ use icefield_spec::{Spec, nearest};
 use serde::{Deserialize, Serialize};
 
 use crate::blame::blame;
+use crate::functions::objective::attach_objectives;
 use crate::module::Modules;
 use crate::session::Session;
 use crate::team::left_out;
@@ -88,6 +89,7 @@ pub(crate) fn evaluate_for(
 /// Reports mistakes in the spec as a whole.
 fn validate(session: &Session<'_>, root: &str) {
     session.declarations.borrow_mut().incomplete = !session.diagnostics.borrow().is_empty();
+    attach_objectives(session);
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
         let message = format!("{root} does not name the cluster");

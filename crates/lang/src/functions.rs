@@ -13,6 +13,7 @@ mod machine;
 mod microvm;
 mod module;
 mod namespace;
+pub(crate) mod objective;
 mod package;
 mod placement;
 mod port;
@@ -25,6 +26,7 @@ mod run;
 mod secret;
 mod service;
 mod steering;
+mod telemetry;
 mod unit;
 mod update;
 mod var;
@@ -121,6 +123,12 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &log_sink::LOKI,
     &log_sink::OTLP,
     &log_sink::SYSLOG,
+    &objective::SLO,
+    &telemetry::TELEMETRY,
+    &telemetry::PROMETHEUS,
+    &telemetry::WEBHOOK,
+    &telemetry::EMAIL,
+    &telemetry::OPENID,
     &namespace::NAMESPACE,
     &push::PUSH,
     &placement::PLACEMENT,

@@ -10,6 +10,7 @@ node(\"surroundings\", cpu = 1, memory = \"1GiB\", labels = {\"zone\": \"a\", \"
     resources = {\"gpu\": 1, \"disk\": \"1TiB\"}, taints = [\"gpu\"])
 service(\"db\", run = exec([\"true\"]))
 service(\"batch\", run = exec([\"true\"]))
+service(\"front\", run = exec([\"true\"]), ports = {\"http\": dynamic()}, metrics = http(\"/metrics\", port = \"http\"))
 # file: base.nix
 { }
 # file: web.nix

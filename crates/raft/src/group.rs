@@ -230,6 +230,13 @@ impl Group {
         self.raft.metrics().borrow().last_applied.is_some_and(|last| last.index >= change.get())
     }
 
+    /// Returns this server's term, and the numbers of log entries that it has stored and applied.
+    pub fn progress(&self) -> [u64; 3] {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        [metrics.current_term, metrics.last_log_index.unwrap_or(0), metrics.last_applied.map_or(0, |last| last.index)]
+    }
+
     /// Returns details about this server's disk if it is nearly full.
     pub fn full(&self) -> Option<DiskFull> {
         self.full.borrow().clone()

@@ -6,10 +6,11 @@ use icefield_api::{Alive, EventKind, Heartbeat};
 use icefield_cluster::observe::{Observations, registration};
 use icefield_cluster::reconcile::{Config, Reconciler, every, lease, promise};
 use icefield_cluster::{Applied, Command};
+use icefield_metrics::exposition::Histogram;
 use icefield_raft::{Group, Leader, ProposeError, blocking};
 use icefield_spec::{Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::Clock;
 
@@ -22,6 +23,8 @@ pub struct Leading {
     seen: Arc<Mutex<Option<Observations>>>,
     /// The index of the observations, which rises with each change of them.
     observation_changes: watch::Sender<u64>,
+    /// The seconds that deciding has taken.
+    decision_times: Histogram,
 }
 
 /// The times that a leader grants to a node with each heartbeat.
@@ -43,7 +46,13 @@ impl Leading {
 
     /// Creates the leader's part of a server of `group`. It is idle until [`Self::run`] is awaited.
     pub fn new(group: Arc<Group>, config: Config, clock: Clock) -> Self {
-        Self { group, config, clock, seen: Arc::default(), observation_changes: watch::Sender::new(0) }
+        let decision_times = Histogram::new([0.0001, 0.001, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0]);
+        Self { group, config, clock, seen: Arc::default(), observation_changes: watch::Sender::new(0), decision_times }
+    }
+
+    /// Returns the seconds that deciding has taken.
+    pub(crate) fn decision_times(&self) -> Histogram {
+        self.decision_times.clone()
     }
 
     /// Stores an agent's heartbeat, and registers its node if the node's facts have changed. Returns the result of the
@@ -201,8 +210,10 @@ impl Leading {
             let commands = seen.as_mut().map(|seen| reconciler.reconcile(&state, seen, &config, now));
             (reconciler, commands.unwrap_or_default(), seen.as_ref().map(Observations::index))
         };
+        let start = Instant::now();
         match blocking(decide).await {
             Ok((reconciler, commands, index)) => {
+                self.decision_times.observe(start.elapsed().as_secs_f64());
                 if let Some(index) = index {
                     self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
                 }

@@ -16,8 +16,10 @@
 mod begin;
 mod cataloguer;
 mod clock;
+mod extras;
 mod http;
 mod leading;
+mod monitoring;
 mod packages;
 mod restore;
 pub mod roster;
@@ -27,6 +29,7 @@ mod vault;
 
 pub use begin::Begin;
 pub use clock::Clock;
+pub use extras::{Evaluator, Extras};
 pub use leading::Leading;
 pub use restore::{RestoreSecrets, restore};
 pub use security::{AuditSink, Security, SecurityError};

@@ -20,8 +20,10 @@ use tokio::time::Instant;
 use crate::begin::Begin;
 use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
+use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
 use crate::leading::Leading;
+use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageKeeper;
 use crate::roster::{self, PeerReports, Search, stay_known};
 use crate::security::{
@@ -51,6 +53,8 @@ pub struct ServerConfig {
     pub cluster: Config,
     /// The worker that renders the templates of submitted specs, to check them.
     pub templates: TemplateWorker,
+    /// The parts that the program provides.
+    pub extras: Extras,
 }
 
 /// The reason why a server did not start.
@@ -158,7 +162,7 @@ impl Server {
             }
         };
         let keyring = prepared.as_ref().map(|prepared| prepared.keyring.clone());
-        let ServerConfig { name, data, timings, cluster, begin, audit_to, templates, .. } = config;
+        let ServerConfig { name, data, timings, cluster, begin, audit_to, templates, extras, .. } = config;
         let disk = FolderDisk::open(data.clone()).map_err(|source| FolderError::Io { path: data.clone(), source });
         let disk: Arc<dyn Disk> = Arc::new(disk.map_err(GroupError::from)?);
         if icefield_raft::was_removed(&*disk) {
@@ -212,6 +216,11 @@ impl Server {
             admission: Admission::new(),
             parse_memory: ParseMemory::new(),
             compute_limit: ComputeLimit::new(),
+            monitoring: Monitoring::new(&data, &extras.authorities),
+            live: Default::default(),
+            logins: Default::default(),
+            evaluation_turn: Default::default(),
+            extras,
             templates,
             leader_heard: Default::default(),
             ends,
@@ -227,6 +236,7 @@ impl Server {
         tasks.spawn(async move { leading.run().await });
         tasks.spawn(async move { cataloguer.run().await });
         tasks.spawn(async move { packages.run().await });
+        tasks.spawn(monitoring::run(Arc::clone(&app)));
         tasks.spawn(stay_known(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();

@@ -30,6 +30,7 @@ mod machine_facts;
 mod microvm;
 mod name;
 mod nix;
+mod objective;
 mod package;
 mod parts;
 pub mod plain_millis;
@@ -65,6 +66,7 @@ mod store_path;
 mod suggest;
 mod system_group;
 mod system_user;
+mod telemetry;
 pub mod template;
 mod timestamp;
 mod unit;
@@ -93,6 +95,7 @@ pub use machine_facts::MachineFacts;
 pub use microvm::{Microvm, VmSettings, Vmm};
 pub use name::{InvalidName, Name};
 pub use nix::{Closures, NixFile, NixSource, NixText};
+pub use objective::{InvalidPercent, MetricsEndpoint, Objective, Percent};
 pub use package::Package;
 pub use policy::{Balance, Policy, SoftReserve};
 pub use port::{InvalidPortRange, Port, PortClaim, PortRange, Protocols};
@@ -125,6 +128,7 @@ pub use store_path::{InvalidStorePath, StorePath};
 pub use suggest::nearest;
 pub use system_group::{InvalidSystemGroup, SystemGroup};
 pub use system_user::{InvalidSystemUser, SystemUser};
+pub use telemetry::{AlertReceiver, EmailReceiver, OpenIdProvider, Telemetry};
 pub use timestamp::Timestamp;
 pub use unit::Unit;
 pub use update::{Share, Strategy, Update, Wait};
@@ -134,3 +138,6 @@ pub use variables::{
     replica_variables,
 };
 pub use volume::{NamedVolume, Volume, VolumeSource};
+
+/// The name of the secret that the SSH host key of the git endpoints is derived from. No spec may name it.
+pub const GIT_HOST_KEY: &str = "icefield-git-host-key";

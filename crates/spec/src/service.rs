@@ -1,9 +1,10 @@
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Dependency, Name, NamedVolume, Revision, Rules, Unit, Update};
+use crate::{Dependency, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules, Unit, Update};
 
 /// A program that runs continuously, with a number of replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,6 +36,15 @@ pub struct Service {
     /// The name of the data on the nodes' disks. The service that declares it gets this data, whatever it is called itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named_volume: Option<NamedVolume>,
+    /// The place where its replicas serve their own metrics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<MetricsEndpoint>,
+    /// The time within which its answers are due. The share of those that come in time is a KPI.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Millis>,
+    /// Its service level objectives, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub objectives: BTreeMap<Name, Objective>,
 }
 
 impl Service {
@@ -55,6 +65,9 @@ impl Service {
             update: Update::default(),
             after: Vec::new(),
             named_volume: None,
+            metrics: None,
+            deadline: None,
+            objectives: BTreeMap::new(),
         }
     }
 

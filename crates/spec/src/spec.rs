@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Base, DeclarationName, FleetNode, Job, LogSink, Machine, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
-    Service, ServiceName,
+    Service, ServiceName, Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.
@@ -49,6 +49,9 @@ pub struct Spec {
     /// The rules for pushes, if they are not the default ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub push: Option<Box<PushPolicy>>,
+    /// The settings for metrics, traces and alerts, if they are not the default ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub telemetry: Option<Box<Telemetry>>,
     /// The declaration of each service, job and log sink that is not the fleet's. The cluster fills this in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, DeclarationName>,
@@ -81,6 +84,7 @@ impl Spec {
             jobs: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
             push: None,
+            telemetry: None,
             declared_by: BTreeMap::new(),
         }
     }
@@ -88,6 +92,11 @@ impl Spec {
     /// Returns the rules for pushes.
     pub fn push_policy(&self) -> PushPolicy {
         self.push.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Returns the settings for metrics, traces and alerts.
+    pub fn telemetry(&self) -> Telemetry {
+        self.telemetry.as_deref().cloned().unwrap_or_default()
     }
 
     /// Iterates over every node of the fleet: first the nodes declared by name, in order, then each pool's nodes by number.

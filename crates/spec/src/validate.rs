@@ -26,6 +26,7 @@ mod sandbox;
 mod services;
 mod sizes;
 mod syntax;
+mod telemetry;
 mod totals;
 mod trial;
 mod unit;
@@ -134,6 +135,7 @@ impl<'a> Check<'a> {
         spec.services.iter().for_each(|(name, service)| self.service(name, service));
         spec.jobs.iter().for_each(|(name, job)| self.job(name, job));
         self.log_sinks();
+        self.telemetry();
         self.affinity_cycles();
         self.dependency_cycles();
         self.shared_volumes();

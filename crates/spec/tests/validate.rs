@@ -235,3 +235,18 @@ fn what_only_one_may_have_is_of_one_service_or_job() {
     let job = json!({"jobs": {"migrate": {"unit": unit}}});
     insta::assert_snapshot!(problems(&spec(json!({"db": service(json!({"replicas": 1, "unit": unit}))}), job)), @r#"jobs.migrate.volumes.data: "db" has "s:/export" too, and only one may"#);
 }
+
+#[test]
+fn a_namespace_cannot_take_the_objectives_of_all() {
+    let objectives: serde_json::Map<_, _> =
+        (0..8).map(|at| (format!("o{at}"), json!({"objective": 99.9, "window": "30d"}))).collect();
+    let one = |at| (format!("team/s{at}"), service(json!({"namespace": "team", "objectives": objectives})));
+    let found = problems(&spec(Value::Object((0..13).map(one).collect()), json!({"namespaces": {"team": {}}})));
+    assert_eq!(found, "services: the namespace team has 104 objectives; at most 100 may be");
+}
+
+#[test]
+fn the_host_key_of_git_is_given_to_nobody() {
+    let login = json!({"issuer": "https://a.example", "client": "c", "secret": "icefield-git-host-key", "viewers": ["group:a"]});
+    assert!(problems(&spec(json!({}), json!({"telemetry": {"login": login}}))).contains("belongs to the servers"));
+}

@@ -1,5 +1,6 @@
 use icefield_api::{NodeSecrets, VolumeCopy};
-use icefield_plan::{Generation, ReplicaId};
+use icefield_client::TracedGeneration;
+use icefield_plan::ReplicaId;
 use icefield_spec::Health;
 
 use super::RenderedFiles;
@@ -21,7 +22,7 @@ pub(crate) enum AgentEvent {
     /// A server has answered a heartbeat with news.
     HeartbeatAnswered(AnsweredHeartbeat),
     /// A server has sent another generation than the agent's.
-    GenerationOffered(Generation),
+    GenerationOffered(TracedGeneration),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
     /// A replica must not run for now, or may run again.

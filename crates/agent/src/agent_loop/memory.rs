@@ -45,6 +45,7 @@ impl AgentLoop {
         for (id, run) in self.runs.iter_mut() {
             let count = memory_kills(&run.memory_kills.groups);
             if count > u64::from(run.memory_kills.count) {
+                self.meter.facts().note_memory_kills(id, count - u64::from(run.memory_kills.count));
                 run.memory_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
                 run.memory_kills.message = Some(describe(run));
                 changed.push(id.clone());

@@ -46,6 +46,7 @@ use crate::driver::shut_down_drivers;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
 use crate::log_sinks::LogSinks;
+use crate::metrics::Meter;
 use crate::replica::ended_logs::EndedLogs;
 use crate::replica::{Adopted, Launcher, Run, adopt};
 use crate::secrets::private;
@@ -75,6 +76,7 @@ pub(crate) struct AgentLoop {
     system: NodeSystem,
     holds: VolumeHolds,
     copies: Copies,
+    meter: Arc<Meter>,
     /// Follows the endpoints of all services, if this agent answers DNS. `None` once the loop has started it.
     discovery: Option<Discovery>,
     tasks: Tasks,
@@ -98,6 +100,7 @@ impl AgentLoop {
         generation: GenerationChoice,
         discovery: Option<Discovery>,
         activation: Option<Activation>,
+        meter: Meter,
     ) -> Self {
         if let Some(missing) = launcher.groups.missing() {
             tracing::warn!("{missing}");
@@ -119,6 +122,7 @@ impl AgentLoop {
             system: NodeSystem::new(activation),
             holds: VolumeHolds::new(sender.clone()),
             copies: Copies::new(&launcher.home, config.security.clone(), sender.clone()),
+            meter: Arc::new(meter),
             discovery,
             tasks: Tasks::new(sender),
             events,
@@ -214,7 +218,10 @@ impl AgentLoop {
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
             AgentEvent::HeartbeatAnswered(heartbeat) => self.on_heartbeat_answered(heartbeat, link),
-            AgentEvent::GenerationOffered(generation) => self.on_generation_offered(generation, link),
+            AgentEvent::GenerationOffered((generation, spans)) => {
+                self.meter.facts().set_spans(spans);
+                self.on_generation_offered(generation, link);
+            }
             AgentEvent::SecretsReceived(secrets) => {
                 self.requirements.secrets.add(secrets);
                 self.request_missing();
@@ -225,6 +232,7 @@ impl AgentLoop {
             AgentEvent::HoldsChanged => {}
             AgentEvent::VolumesCopied(copy) => self.copies.record(copy),
             AgentEvent::ClosureFetched(closure) => {
+                self.meter.facts().note_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);
                 self.request_missing();
                 // The plan may have changed while it was fetched.
@@ -270,6 +278,9 @@ impl AgentLoop {
             self.copies.follow(&plan.fetches);
         }
         self.rename_replicas();
+        if let Some(plan) = self.generation.plan() {
+            self.meter.facts().follow(plan, &self.launcher.home, &self.state);
+        }
         self.request_missing();
         self.update_log_sinks();
         self.release_closures();

@@ -38,7 +38,8 @@ impl AgentLoop {
         if !plan.replicas.get(id).is_some_and(|wanted| incarnation.is_of(plan, wanted)) {
             return Err(NotStarted::for_now("the plan has changed while its files were made"));
         }
-        let parameters = self.runs.next_parameters(self.state.restarts(id), self.state.failures(id));
+        let parameters =
+            self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
         let order = self.launcher.prepare(plan, id, incarnation, (&self.requirements.secrets, files), parameters)?;
         self.runs.start(order, self.launcher.home.replica(id), rendered_from, &mut self.tasks);
         Ok(())
@@ -90,6 +91,7 @@ impl AgentLoop {
             RunEvent::Ended(outcome, exit) => {
                 tracing::info!(replica = %id, "{outcome}");
                 run.process = None;
+                self.meter.facts().note_end(&id, &outcome);
                 self.state.on_event(&id, Event::Ended { how: outcome.to_string(), exit }, now);
                 if matches!(outcome, Outcome::TookPort { .. }) {
                     self.state.hold_back(&id, now + self.config.timings.after_theft);

@@ -11,6 +11,7 @@ impl AgentLoop {
     /// Publishes the current state to the servers, to the activation, and to the next agent.
     pub(super) fn publish_state(&mut self, link: &ServerLink) {
         self.runs.mark_health(&self.state);
+        self.meter.facts().note_starts(&self.state);
         if self.system.is_active() {
             self.system.update(self.activation_input());
         }

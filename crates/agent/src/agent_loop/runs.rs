@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use icefield_api::TraceParent;
 use icefield_plan::ReplicaId;
 use icefield_spec::{Health, Probe, Revision};
 use tokio::task::spawn_blocking;
@@ -135,10 +136,10 @@ impl Runs {
     }
 
     /// Returns the parameters of a new run.
-    pub(super) fn next_parameters(&mut self, restarts: u32, failures: u32) -> RunParameters {
+    pub(super) fn next_parameters(&mut self, restarts: u32, failures: u32, span: Option<TraceParent>) -> RunParameters {
         // The clock gives the number, so it differs from those of earlier agents even if their records are lost.
         self.last_number = since_1970().millis().max(self.last_number + 1);
-        RunParameters { run: self.last_number, restarts, failures, deadline: self.deadline }
+        RunParameters { run: self.last_number, restarts, failures, deadline: self.deadline, span }
     }
 
     /// Starts a run that was prepared. `rendered_from` is the revision of the templates and data that its files were rendered from.

@@ -15,6 +15,7 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
+use crate::metrics::{send_samples, serve_metrics};
 use crate::process::boot_id;
 use crate::secrets::SecretFetcher;
 use crate::servers::{GenerationFollower, Heartbeats, Report, Servers, keep_servers_current};
@@ -28,6 +29,8 @@ pub(crate) struct Listeners {
     pub(crate) api: SocketAddr,
     /// The socket from which other nodes fetch closures.
     pub(crate) cache: Option<TcpListener>,
+    /// The socket at which anybody can scrape metrics.
+    pub(crate) metrics: Option<TcpListener>,
 }
 
 /// The agent's connections to the servers and to other nodes.
@@ -103,7 +106,7 @@ pub(super) fn set<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
 impl AgentLoop {
     /// Starts all tasks that communicate with the servers and with other nodes. `alarm` is the timer for heartbeats.
     pub(super) fn connect(&mut self, listeners: Listeners, alarm: Alarm) -> ServerLink {
-        let Listeners { listener, api, cache } = listeners;
+        let Listeners { listener, api, cache, metrics } = listeners;
         let security = self.config.security.clone();
         let configured = self.config.servers.clone();
         let urls = security.keyring().map_or_else(|| configured.clone(), |keyring| keyring.content().urls(&configured));
@@ -137,6 +140,10 @@ impl AgentLoop {
             link.tasks.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
         link.tasks.spawn(self.closure_fetcher(exchange).run(events));
+        link.tasks.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
+        if let Some(listener) = metrics {
+            link.tasks.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
+        }
         if let Some(discovery) = self.discovery.take() {
             link.tasks.spawn(discovery.run(servers));
         }
@@ -144,6 +151,7 @@ impl AgentLoop {
         let usage = usage::router(home.clone(), self.config.node.clone());
         let sends = volumes::send::router(home.clone(), self.holds.clone());
         let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);
+        let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
         link.tasks.spawn(serve(
             listener,
             security,

@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use icefield_api::TraceParent;
 use icefield_cgroup::Groups;
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
 use icefield_spec::{Bytes, Run, Stop, StopSignal, StopTarget, Unit, replica_variables};
@@ -41,6 +42,8 @@ pub(crate) struct RunParameters {
     pub(crate) failures: u32,
     /// The time until which it may run, if it is a singleton.
     pub(crate) deadline: Uptime,
+    /// The span of its start, if that is a part of a trace.
+    pub(crate) span: Option<TraceParent>,
 }
 
 /// Prepares runs: it writes everything that a supervisor needs into the replica's folder.
@@ -75,7 +78,10 @@ impl Launcher {
         let driver = self.drivers.of(unit)?;
         let paths = ReplicaPaths::of(&self.home, id, unit, &incarnation);
         let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
-        let variables = variables.map_err(NotStarted::for_good)?;
+        let mut variables = variables.map_err(NotStarted::for_good)?;
+        if let Some(span) = parameters.span {
+            variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
+        }
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
         let account = self.accounts.of(&id.service, unit, incarnation.volumes.as_ref(), &home.work(), &home.names())?;
         let account = driver.account(&self.drivers.host, unit, account);

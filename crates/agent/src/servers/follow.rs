@@ -31,7 +31,7 @@ impl GenerationFollower {
             let own = *self.own.borrow_and_update();
             let client = self.servers.client();
             let answer = tokio::select! {
-                answer = client.node_plan(&self.node, Some(own), self.timings.wait) => answer,
+                answer = client.traced_plan(&self.node, own, self.timings.wait) => answer,
                 () = overdue(&mut self.newest, own) => {
                     // Either the server is silent, or its answer was just about to arrive.
                     tracing::debug!(%own, "there is a newer generation, but no server sends it");
@@ -39,7 +39,7 @@ impl GenerationFollower {
                 }
             };
             match answer {
-                Ok(Some(generation)) if generation.number != own => {
+                Ok(Some(generation)) if generation.0.number != own => {
                     failures = 0;
                     if events.send(AgentEvent::GenerationOffered(generation)).is_err() {
                         return;

@@ -18,6 +18,14 @@ pub(super) fn read(groups: &[PathBuf]) -> Resources {
     Resources { cpu_time, memory }
 }
 
+/// Reads the time for which a limit has held the processes of control groups back, in microseconds.
+pub(super) fn throttled_time(groups: &[PathBuf]) -> u64 {
+    let of = |statistics: PathBuf| {
+        field(&statistics, "throttled_usec").or_else(|| Some(field(&statistics, "throttled_time")? / 1_000))
+    };
+    groups.iter().find_map(|group| of(group.join("cpu.stat"))).unwrap_or(0)
+}
+
 fn number(path: &Path) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }

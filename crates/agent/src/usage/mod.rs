@@ -1,11 +1,11 @@
 //! The processor time and the memory that replicas use.
 //!
-//! They are read when somebody asks, so an agent that nobody asks has nothing to do. The control groups of a replica know both. On
-//! machines without them, its processes are added up.
+//! The control groups of a replica know both. On machines without them, its processes are added up.
 
 mod groups;
 mod processes;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use axum::Router;
@@ -14,6 +14,7 @@ use axum::response::Json;
 use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
 use icefield_cgroup::{groups_of, groups_of_container};
+use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, Millis, Name};
 
 use crate::data::{Home, ReplicaHome, record};
@@ -39,8 +40,37 @@ pub(crate) fn router(home: Home, node: Name) -> Router {
     Router::new().route("/v1/usage", get(measured))
 }
 
-/// Measures all running replicas of this node.
+/// A running replica, and what it uses.
+#[derive(Debug)]
+pub(crate) struct Measured {
+    pub(crate) order: RunOrder,
+    /// The control groups that were read.
+    pub(crate) groups: Vec<PathBuf>,
+    /// The processor time since its start, in microseconds.
+    pub(crate) cpu_time: u64,
+    /// The memory, in bytes.
+    pub(crate) memory: u64,
+    memory_limit: Bytes,
+}
+
+impl Measured {
+    /// Returns the time for which a limit has held it back, in microseconds.
+    pub(crate) fn throttled_time(&self) -> u64 {
+        groups::throttled_time(&self.groups)
+    }
+}
+
 fn measure(home: &Home, node: Name) -> NodeUsage {
+    let replicas =
+        measure_running(home).into_iter().map(|(replica, Measured { order, cpu_time, memory, memory_limit, .. })| {
+            ReplicaUsage { replica, run: order.run, cpu_time, memory: Bytes::new(memory), memory_limit }
+        });
+    let replicas = replicas.collect();
+    NodeUsage { node, at: Millis::new(Uptime::now().millis()), replicas }
+}
+
+/// Measures all running replicas of this node. It blocks.
+pub(crate) fn measure_running(home: &Home) -> BTreeMap<ReplicaId, Measured> {
     let mut table = None;
     let known = home.known_replicas().unwrap_or_default();
     let replicas = known.into_iter().filter_map(|(replica, home)| {
@@ -49,20 +79,14 @@ fn measure(home: &Home, node: Name) -> NodeUsage {
         let mut used = groups::read(&groups);
         if used.cpu_time.is_none() || used.memory.is_none() {
             let root = lock_holder(&home.lock()).ok().flatten().or(process.pid())?;
-            let by_process = processes::sum(table.get_or_insert_with(processes::all), root);
+            let by_process = processes::sum(&processes::below(root, &mut table), root);
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
             used.memory = used.memory.or(by_process.memory);
         }
-        Some(ReplicaUsage {
-            replica,
-            run: order.run,
-            cpu_time: used.cpu_time.unwrap_or(0),
-            memory: Bytes::new(used.memory.unwrap_or(0)),
-            memory_limit,
-        })
+        let (cpu_time, memory) = (used.cpu_time.unwrap_or(0), used.memory.unwrap_or(0));
+        Some((replica, Measured { order, groups, cpu_time, memory, memory_limit }))
     });
-    let replicas = replicas.collect();
-    NodeUsage { node, at: Millis::new(Uptime::now().millis()), replicas }
+    replicas.collect()
 }
 
 /// Returns the control groups that are measured for a replica, and their limit.
@@ -81,7 +105,7 @@ fn limited_part(order: &RunOrder, process: &Process) -> (Vec<PathBuf>, Bytes) {
 }
 
 /// Returns the run and the process of a replica that runs.
-fn running(home: &ReplicaHome) -> Option<(RunOrder, Process)> {
+pub(crate) fn running(home: &ReplicaHome) -> Option<(RunOrder, Process)> {
     let process = record::read::<ProcessRecord>(&home.process()).ok()??.process;
     let order = record::read::<RunOrder>(&home.run()).ok()??;
     process.is_alive().then_some((order, process))

@@ -1,6 +1,8 @@
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use procfs::process::{Stat, all_processes};
+use procfs::process::{Process, Stat, all_processes};
 use procfs::{page_size, ticks_per_second};
 
 use super::Resources;
@@ -8,8 +10,26 @@ use super::Resources;
 /// The processes of this machine, by the id of their parent.
 pub(super) type ProcessTree = BTreeMap<i32, Vec<Stat>>;
 
+/// Returns processes that include the descendants of `root`. If the kernel does not list children, it reads all, and keeps them in
+/// `table` for the next call.
+pub(super) fn below(root: u32, table: &mut Option<ProcessTree>) -> Cow<'_, ProcessTree> {
+    if !Path::new("/proc/thread-self/children").exists() {
+        return Cow::Borrowed(table.get_or_insert_with(all));
+    }
+    let (mut tree, mut parents) = (ProcessTree::new(), vec![i32::try_from(root).unwrap_or(i32::MAX)]);
+    while let Some(parent) = parents.pop() {
+        let threads = Process::new(parent).and_then(|process| process.tasks()).into_iter().flatten().flatten();
+        let children = threads.flat_map(|thread| thread.children().unwrap_or_default());
+        let children: Vec<Stat> =
+            children.filter_map(|child| Process::new(child.try_into().ok()?).ok()?.stat().ok()).collect();
+        parents.extend(children.iter().map(|child| child.pid));
+        tree.insert(parent, children);
+    }
+    Cow::Owned(tree)
+}
+
 /// Reads all processes. Those that end meanwhile are left out.
-pub(super) fn all() -> ProcessTree {
+fn all() -> ProcessTree {
     let mut tree = ProcessTree::new();
     for process in all_processes().into_iter().flatten().flatten() {
         if let Ok(stat) = process.stat() {
@@ -53,6 +73,7 @@ mod tests {
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let own = sum(&all(), std::process::id());
         assert!(own.memory.unwrap() > 0, "{own:?}");
+        assert!(sum(&below(std::process::id(), &mut None), std::process::id()).memory.unwrap() > 0);
         assert_eq!(sum(&all(), u32::MAX), Resources { cpu_time: Some(0), memory: Some(0) });
         child.kill().unwrap();
         child.wait().unwrap();

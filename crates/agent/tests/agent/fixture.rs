@@ -205,6 +205,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         address: "127.0.0.1".parse().unwrap(),
         listen: ([127, 0, 0, 1], 0).into(),
         capacity: Capacity { cpu: Cpu::from_millis(4000), memory: Bytes::new(1 << 30), ports: None },
+        metrics: None,
         exec_dir: None,
         nix: NixConfig { program: "/nowhere/nix".into(), store: None },
         sources: Sources::default(),

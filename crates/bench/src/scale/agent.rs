@@ -3,7 +3,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use icefield_api::{Alive, Capacity, Heartbeat, HeartbeatReply, ReplicaReport, ReplicaState};
+use icefield_api::{
+    Alive, Capacity, Heartbeat, HeartbeatReply, NodeSample, ReplicaReport, ReplicaState, RoundTrips, SampleOrder,
+};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
@@ -12,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::fleet::SimulatedFleet;
 use crate::connection::Connection;
+use crate::random::Random;
 
 /// A simulated agent. It sends heartbeats as often as the servers ask for, waits for its next generation on a second
 /// connection, and reports each replica as healthy as soon as it knows of it. It starts no process.
@@ -72,7 +75,7 @@ impl Agent {
         let mut connection = Connection::open(self.fleet.server(server)).await?;
         let alive_path = format!("/v1/nodes/{}/alive", self.node);
         let full_path = format!("/v1/nodes/{}/heartbeat", self.node);
-        let mut known = None;
+        let (mut known, mut sample_due) = (None, Instant::now());
         loop {
             let number = *changed.borrow_and_update();
             let (path, body) = if known == Some(number) {
@@ -93,6 +96,9 @@ impl Agent {
                 sleep(Self::APART).await;
                 continue;
             }
+            if self.fleet.is_sampling() && sample_due <= sent {
+                sample_due = Instant::now() + self.sample(&mut connection).await?;
+            }
             tokio::select! {
                 _ = changed.changed() => {
                     changed.mark_changed();
@@ -101,6 +107,30 @@ impl Agent {
                 () = sleep_until(sent + reply.every.duration()) => {}
             }
         }
+    }
+
+    /// Sends random measurements. Returns the time until the next ones are due.
+    async fn sample(&self, connection: &mut Connection) -> io::Result<Duration> {
+        let mut random = Random::new(self.fleet.samples() as u64);
+        let mut share = || random.below(1_000) as f32 / 1e3;
+        let replicas: Vec<ReplicaId> = self.report().replicas.keys().cloned().collect();
+        let load = share();
+        let sample = NodeSample {
+            replicas: replicas
+                .into_iter()
+                .map(|replica| (replica, Some(load * share() * 2.0), (share() * 1e8) as u64))
+                .collect(),
+            disk: Some(share() / 2.0),
+            path: Some(RoundTrips { time: share() / 1e3, jitter: share() / 1e4 }),
+            ..NodeSample::default()
+        };
+        let path = format!("/v1/nodes/{}/sample", self.node);
+        let answer = connection.ask("POST", &path, "", &serde_json::to_vec(&sample)?).await?;
+        if answer.status != 200 {
+            return Err(io::Error::other(String::from_utf8_lossy(answer.body).into_owned()));
+        }
+        self.fleet.sampled();
+        Ok(serde_json::from_slice::<SampleOrder>(answer.body)?.next.duration())
     }
 
     fn heartbeat(&self, number: u64) -> Heartbeat {

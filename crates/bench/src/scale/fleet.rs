@@ -1,4 +1,4 @@
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,6 +11,9 @@ pub(super) struct SimulatedFleet {
     placed: AtomicUsize,
     registered: AtomicUsize,
     heartbeats: Mutex<Heartbeats>,
+    /// True if the agents send samples for the history.
+    is_sampling: AtomicBool,
+    samples: AtomicUsize,
     failures: AtomicU64,
     /// The message of the first failure.
     failure: Mutex<Option<String>>,
@@ -32,6 +35,8 @@ impl SimulatedFleet {
             placed: AtomicUsize::default(),
             registered: AtomicUsize::default(),
             heartbeats: Mutex::default(),
+            is_sampling: AtomicBool::default(),
+            samples: AtomicUsize::default(),
             failures: AtomicU64::default(),
             failure: Mutex::default(),
         }
@@ -57,6 +62,23 @@ impl SimulatedFleet {
         let mut heartbeats = lock(&self.heartbeats);
         heartbeats.answered += 1;
         heartbeats.micros.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+    }
+
+    pub(super) fn begin_sampling(&self) {
+        self.is_sampling.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_sampling(&self) -> bool {
+        self.is_sampling.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn sampled(&self) {
+        self.samples.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of samples that the leader has accepted.
+    pub(super) fn samples(&self) -> usize {
+        self.samples.load(Ordering::Relaxed)
     }
 
     pub(super) fn failed(&self, why: &str) {

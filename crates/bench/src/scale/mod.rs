@@ -1,5 +1,6 @@
 mod agent;
 mod fleet;
+pub(crate) mod observe;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -92,21 +93,9 @@ const TICK_MS: u64 = 10;
 
 pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Result<Scale, Failure> {
     let ScaleArguments { nodes, replicas, seconds } = arguments;
-    allow_connections()?;
     let servers = ServerGroup::start(common).await?;
-    servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, 0)?)).await?;
-    let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone()));
-    fleet.prefer(&servers.leader().await?);
-
     let began = Instant::now();
-    let mut agents = JoinSet::new();
-    for number in 1..=nodes {
-        agents.spawn(Agent::new(Name::new(&format!("n-{number}"))?, Arc::clone(&fleet)).run());
-        if (number as usize).is_multiple_of(TOGETHER) {
-            until(&fleet, |fleet| fleet.agents() + TOGETHER >= number as usize).await?;
-        }
-    }
-    until(&fleet, |fleet| fleet.agents() >= nodes as usize).await?;
+    let RunningFleet { fleet, mut agents } = RunningFleet::register(&servers, nodes).await?;
     let registered_seconds = began.elapsed().as_secs_f64();
 
     let began = Instant::now();
@@ -141,6 +130,31 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
         met,
         machine: Machine::this(),
     })
+}
+
+/// Simulated agents. They end when this value is dropped.
+struct RunningFleet {
+    fleet: Arc<SimulatedFleet>,
+    agents: JoinSet<()>,
+}
+
+impl RunningFleet {
+    /// Declares the nodes, starts their agents, and waits until all are registered.
+    async fn register(servers: &ServerGroup, nodes: u32) -> Result<Self, Failure> {
+        allow_connections()?;
+        servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, 0)?)).await?;
+        let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone()));
+        fleet.prefer(&servers.leader().await?);
+        let mut agents = JoinSet::new();
+        for number in 1..=nodes {
+            agents.spawn(Agent::new(Name::new(&format!("n-{number}"))?, Arc::clone(&fleet)).run());
+            if (number as usize).is_multiple_of(TOGETHER) {
+                until(&fleet, |fleet| fleet.agents() + TOGETHER >= number as usize).await?;
+            }
+        }
+        until(&fleet, |fleet| fleet.agents() >= nodes as usize).await?;
+        Ok(Self { fleet, agents })
+    }
 }
 
 /// Raises the limit of open files, because each agent has two connections.

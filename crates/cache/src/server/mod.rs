@@ -5,6 +5,7 @@ mod body;
 mod buffers;
 mod client_limits;
 mod connection;
+mod counts;
 mod etag;
 mod limits;
 mod range;

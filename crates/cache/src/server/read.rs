@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::header::{ACCEPT_RANGES, CONTENT_RANGE, ETAG, HeaderValue, RANGE};
 use hyper::{HeaderMap, StatusCode};
+use icefield_metrics::exposition::OPENMETRICS;
 use tokio::sync::mpsc;
 
 use super::Body;
@@ -43,6 +44,7 @@ impl Service {
                 Ok(text(StatusCode::OK, home))
             }
             Target::Health => Ok(text(StatusCode::OK, "ok\n")),
+            Target::Metrics => Ok(answer(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
             Target::CacheInfo => {
                 Ok(answer(StatusCode::OK, "text/x-nix-cache-info", Body::Whole(self.cache.info.to_string().into())))
             }

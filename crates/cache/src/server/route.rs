@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::answer::{Answer, Refusal, text};
 use super::client_limits::{ClientLimitTable, ClientLimits};
+use super::counts::RequestCounts;
 use super::limits::PERMIT_TIMEOUT;
 use super::{Body, Cache, Limits};
 use crate::blocking_permit::BlockingPermit;
@@ -27,6 +28,7 @@ pub(super) struct Service {
     pub(super) clients: ClientLimitTable,
     /// If more permits of `sending` than this are free, fewer NARs are being sent than there are processors.
     pub(super) idle_above: usize,
+    pub(super) counts: RequestCounts,
 }
 
 /// The subject of a request.
@@ -36,6 +38,8 @@ pub(super) enum Target<'a> {
     Home,
     /// The health check.
     Health,
+    /// The metrics of this server.
+    Metrics,
     /// The cache's description of itself.
     CacheInfo,
     /// The narinfo of a path.
@@ -61,6 +65,7 @@ impl<'a> Target<'a> {
         match name {
             "" => return Some(Self::Home),
             "healthz" => return Some(Self::Health),
+            "metrics" => return Some(Self::Metrics),
             "nix-cache-info" => return Some(Self::CacheInfo),
             _ => {}
         }
@@ -84,7 +89,15 @@ impl Service {
         let reading = Arc::new(Semaphore::new(cache.limits.reading.max(1)));
         let most = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
         let idle_above = most.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
-        Self { cache, uploads, sending: Arc::new(Semaphore::new(most)), reading, clients, idle_above }
+        Self {
+            cache,
+            uploads,
+            sending: Arc::new(Semaphore::new(most)),
+            reading,
+            clients,
+            idle_above,
+            counts: RequestCounts::default(),
+        }
     }
 
     pub(super) fn limits(&self) -> &Limits {
@@ -106,16 +119,17 @@ impl Service {
     /// Answers a request. Errors become answers as well.
     pub(super) async fn answer(&self, request: Request<Incoming>, client: &ClientLimits) -> Answer {
         let (head, body) = request.into_parts();
-        let result = match Target::of(head.uri.path(), head.uri.query()) {
+        let target = Target::of(head.uri.path(), head.uri.query());
+        let result = match &target {
             None => Err(Refusal::not_found("there is nothing of that name in a Nix binary cache")),
             // A client that repeats an interrupted upload learns by this which NARs it need not send again.
             Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.waits(name, &head.headers) => {
                 Ok(text(StatusCode::OK, ""))
             }
             Some(target) if head.method == Method::GET || head.method == Method::HEAD => {
-                self.read(&target, &head.headers, client).await
+                self.read(target, &head.headers, client).await
             }
-            Some(target) if head.method == Method::PUT => self.take(&target, &head.headers, body).await,
+            Some(target) if head.method == Method::PUT => self.take(target, &head.headers, body).await,
             Some(_) => {
                 let mut answer =
                     text(StatusCode::METHOD_NOT_ALLOWED, "a Nix binary cache knows GET, HEAD and PUT alone\n");
@@ -132,6 +146,7 @@ impl Service {
             }
             refusal.answer()
         });
+        self.counts.add(&head.method, target.as_ref(), answer.status());
         if head.method == Method::HEAD {
             if let Some(length) = hyper::body::Body::size_hint(answer.body()).exact() {
                 answer.headers_mut().insert(CONTENT_LENGTH, length.into());

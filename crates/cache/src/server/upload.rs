@@ -98,7 +98,7 @@ impl Service {
                 };
                 blocking(write).await??;
             }
-            Target::Home | Target::Health => return Err(Refusal::bad("that is not for upload")),
+            Target::Home | Target::Health | Target::Metrics => return Err(Refusal::bad("that is not for upload")),
         }
         Ok(text(StatusCode::OK, Bytes::new()))
     }

@@ -15,6 +15,7 @@ mod retry;
 mod secret;
 mod sending;
 mod session;
+mod telemetry;
 mod trust;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,6 +29,7 @@ use tokio::sync::OnceCell;
 pub use self::error::ClientError;
 pub use self::logs::{LogLine, LogLines, LogRequest, LogStream};
 pub use self::session::{Session, SessionError};
+pub use self::telemetry::{MetricsOf, TracedGeneration};
 use crate::{Http, HttpOptions, Keyring};
 
 /// A client of a cluster, which sends each request to any server that answers.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::iter;
-use icefield_api::{IdempotencyKey, Operation, PathValue, RequestKind, TypedOperation, percent_encode};
+use icefield_api::{IdempotencyKey, Operation, PathValue, RequestKind, TraceParent, TypedOperation, percent_encode};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Body, Response};
 use serde::Serialize;
@@ -35,6 +35,8 @@ pub(super) struct Request {
     content_type: &'static str,
     /// The idempotency key, if the request changes something.
     key: Option<IdempotencyKey>,
+    /// The span that the request is a part of.
+    parent: Option<TraceParent>,
     /// The timeout of each attempt.
     timeout: Option<Duration>,
     /// The rest of the last attempt's body, if that is a stream.
@@ -58,6 +60,7 @@ impl<O: TypedOperation<Request: Serialize>> Call<O> {
             content_type: "application/json",
             key: operation.is_write.then(IdempotencyKey::fresh),
             timeout: Some(Client::ANSWER + operation.work),
+            parent: None,
             stream: None,
         };
         Ok(Self { request, operation: PhantomData })
@@ -96,6 +99,12 @@ impl<O> Call<O> {
         self
     }
 
+    /// Makes the request a part of a trace.
+    pub(super) fn within(mut self, parent: Option<TraceParent>) -> Self {
+        self.request.parent = parent;
+        self
+    }
+
     /// Makes a part of a file the body.
     pub(super) fn with_part(mut self, part: Bytes) -> Self {
         (self.request.body, self.request.content_type) = (Some(part), "application/octet-stream");
@@ -129,6 +138,9 @@ impl Request {
         }
         if let Some(key) = &self.key {
             request = request.header(IdempotencyKey::HEADER, key.as_str());
+        }
+        if let Some(parent) = self.parent {
+            request = request.header(TraceParent::HEADER, parent.to_string());
         }
         if let Some(token) = token {
             request = request.bearer_auth(token);

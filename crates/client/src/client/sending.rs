@@ -52,16 +52,23 @@ impl Client {
     where
         O: TypedOperation<Response: DeserializeOwned>,
     {
-        let (body, server) = self.repeat(&call.request).await?;
+        let (body, server) = self.repeat(&call.request, Self::whole).await?;
         serde_json::from_slice(&body).map_err(|error| ClientError::Foreign { server, reason: error.to_string() })
     }
 
-    /// Sends a request until it is answered or its time for retries is over. Returns the answer's body, and the server
-    /// that gave it.
-    async fn repeat(&self, request: &Request) -> Result<(Bytes, String), ClientError> {
+    /// Sends a request until it is answered or its time for retries is over. Returns the answer as `read` reads it, and the
+    /// server that gave it.
+    pub(super) async fn repeat<T, F>(
+        &self,
+        request: &Request,
+        read: impl Fn(Response) -> F,
+    ) -> Result<(T, String), ClientError>
+    where
+        F: Future<Output = Result<T, reqwest::Error>>,
+    {
         let mut retry = Retry::new(Instant::now() + self.retry_for);
         loop {
-            let unanswered = match self.try_each_server(request, Self::whole).await {
+            let unanswered = match self.try_each_server(request, &read).await {
                 Ok(answer) => return Ok(answer),
                 Err(unanswered) => unanswered,
             };
@@ -71,6 +78,38 @@ impl Client {
                 None => return Err(unanswered.error),
             }
         }
+    }
+
+    /// Sends another program's request to the first server that can be reached, and returns its answer, whatever that is.
+    ///
+    /// # Errors
+    /// No server answers.
+    pub async fn pass_on(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
+        self.survey().await.map_err(|unanswered| unanswered.error)?;
+        let (servers, first) = (self.servers(), self.preferred.load(Ordering::Relaxed));
+        let mut last = ClientError::Foreign { server: String::new(), reason: "no server is known".into() };
+        for at in (0..servers.len()).map(|turn| (first + turn) % servers.len()) {
+            let request =
+                self.http.client().request(method.clone(), format!("{}{path}", servers[at])).body(body.clone());
+            let request = request.header(reqwest::header::CONTENT_TYPE, "application/json");
+            match self.token.iter().fold(request, |request, token| request.bearer_auth(token)).send().await {
+                Ok(answer) => {
+                    // A server without a leader is not asked first again.
+                    self.preferred
+                        .store(at + usize::from(answer.status() == StatusCode::SERVICE_UNAVAILABLE), Ordering::Relaxed);
+                    return Ok(answer);
+                }
+                Err(source) => {
+                    // The request has no idempotency key, so it is not repeated if it may have arrived.
+                    let may_repeat = source.is_connect() || method.is_safe();
+                    last = ClientError::Unreachable { servers: servers.to_vec(), source };
+                    if !may_repeat {
+                        break;
+                    }
+                }
+            }
+        }
+        Err(last)
     }
 
     /// Reads the body of an answer.

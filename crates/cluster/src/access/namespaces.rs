@@ -21,6 +21,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         jobs,
         log_sinks,
         push,
+        telemetry,
         declared_by: _,
     } = after;
     let mut found = Vec::new();
@@ -32,6 +33,9 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     }
     if before.policy != *policy {
         found.push("the policy".into());
+    }
+    if before.telemetry != *telemetry {
+        found.push("the telemetry".into());
     }
     if before.push != *push {
         found.push("the rules for pushes".into());

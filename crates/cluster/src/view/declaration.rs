@@ -32,6 +32,9 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     if before.policy != after.policy {
         changes.push(update("policy", &after.cluster, &before.policy, &after.policy));
     }
+    if before.telemetry() != after.telemetry() {
+        changes.push(update("telemetry", &after.cluster, &before.telemetry(), &after.telemetry()));
+    }
     if before.push_policy() != after.push_policy() {
         changes.push(update("push", &after.cluster, &before.push_policy(), &after.push_policy()));
     }

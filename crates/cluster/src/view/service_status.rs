@@ -63,6 +63,15 @@ pub(super) fn service_status(
     Some(status)
 }
 
+/// Returns the replicas of services that are placed on a node.
+pub fn replicas_on(state: &State, seen: &Observations, node: &Name) -> Vec<(ServiceName, ReplicaStatus)> {
+    let placed =
+        state.placed.on_node(node.as_str()).filter(|(replica, _)| state.services.contains_key(&replica.service));
+    placed
+        .map(|(replica, assignment)| (replica.service.clone(), placed_row(state, seen, replica, assignment)))
+        .collect()
+}
+
 fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &Assignment) -> ReplicaStatus {
     let node = &assignment.node;
     let pending = |message: String| ReplicaStatus {

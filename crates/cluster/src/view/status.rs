@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{HoldStatus, SCHEMA, ServerStatus, Status};
+use icefield_api::{HoldStatus, SCHEMA, ServerStatus, ServiceStatus, Status};
 use icefield_spec::ServiceName;
 
 use super::base::bases;
@@ -61,6 +61,16 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         declared_by: spec.map(|spec| spec.declared_by.clone()).unwrap_or_default(),
         stale: None,
     }
+}
+
+/// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are left out.
+pub fn services<'a>(
+    state: &State,
+    seen: &Observations,
+    names: impl IntoIterator<Item = &'a ServiceName>,
+) -> Vec<ServiceStatus> {
+    let wanted = DesiredReplicas::new(state);
+    names.into_iter().filter_map(|name| service_status(state, seen, &wanted, name, &[])).collect()
 }
 
 /// Returns the nodes that are silent and not declared lost yet because too many went silent together; `None` if there are none.

@@ -128,6 +128,9 @@ pub(crate) struct AgentArgs {
     /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be given several times
     #[arg(long, value_name = "ADDRESS:PORT", requires = "dns", help_heading = "DNS")]
     dns_forward: Vec<SocketAddr>,
+    /// Serve /metrics on this address, to anybody and without TLS. Servers pass the same on to those with a token
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    metrics: Option<SocketAddr>,
     #[command(flatten)]
     guests: GuestArguments,
     /// The file with the token of a cluster that speaks plain HTTP on this machine
@@ -212,6 +215,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         system,
         systemd,
         guests: arguments.guests.config(),
+        metrics: arguments.metrics,
         dns: arguments.dns.map(|listen| DnsConfig { listen, forward: dns_forwarding(arguments.dns_forward) }),
     };
     runtime.block_on(async {

@@ -105,7 +105,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             expect.plan = None;
         }
         send_packages(&client, &request.spec).await?;
-        let applied = client.apply(&request).await?;
+        let parent = std::env::var(icefield_api::TraceParent::VARIABLE).ok().and_then(|text| text.parse().ok());
+        let applied = client.apply_within(&request, parent).await?;
+        applied.trace.iter().try_for_each(|trace| output::line(&format!("trace {trace}")))?;
         if arguments.no_wait {
             output::line(&format!("applied as revision {}", applied.revision.short()))?;
             return Ok(0);

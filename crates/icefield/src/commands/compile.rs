@@ -1,23 +1,25 @@
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
-use icefield_emit::{Emitter, Target};
+use icefield_emit::{Emitter, File, Target};
+use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, compile, units_of};
-use icefield_spec::ResolvedSpec;
+use icefield_spec::{ResolvedSpec, Spec};
 
 use crate::args::SourceArgs;
 use crate::artefacts::Artefacts;
 use crate::command_error::CommandError;
 use crate::output;
+use crate::render::count;
 use crate::source::Source;
 
-/// Writes the configuration of every node as files
+/// Writes the configuration of every node as files, or files for monitoring
 ///
-/// The files are for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
+/// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
 /// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
 /// needed are removed; nothing else in the folder is touched.
 #[derive(Debug, Args)]
@@ -25,14 +27,41 @@ pub(crate) struct CompileArgs {
     #[command(flatten)]
     source: SourceArgs,
     /// The format to write
-    #[arg(long, value_parser = targets())]
-    target: Target,
+    #[arg(long, value_parser = formats())]
+    target: CompileFormat,
     /// The folder to write to
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Write the other replicas even if some fit nowhere
     #[arg(long)]
     allow_unplaced: bool,
+}
+
+/// Returns the files that a spec gives for another program.
+type Monitoring = fn(&Spec) -> Vec<NamedText>;
+
+/// The formats for monitoring, each with its name and its summary.
+const MONITORING: [(&str, &str, Monitoring); 3] = [
+    ("prometheus", "Recording and alerting rules for each objective", prometheus_rules),
+    ("openslo", "Each objective in OpenSLO v1", openslo),
+    ("grafana", "Dashboards for the cluster, its services and its objectives", grafana_dashboards),
+];
+
+#[derive(Debug, Clone, Copy)]
+enum CompileFormat {
+    Nodes(Target),
+    Monitoring(Monitoring),
+}
+
+fn formats() -> impl TypedValueParser<Value = CompileFormat> {
+    let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
+    let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
+    PossibleValuesParser::new(nodes.into_iter().chain(monitoring)).try_map(|name| {
+        match MONITORING.iter().find(|(own, ..)| *own == name) {
+            Some((.., files)) => Ok(CompileFormat::Monitoring(*files)),
+            None => name.parse().map(CompileFormat::Nodes),
+        }
+    })
 }
 
 pub(super) fn targets() -> impl TypedValueParser<Value = Target> {
@@ -43,13 +72,17 @@ pub(super) fn targets() -> impl TypedValueParser<Value = Target> {
 pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     let start = Instant::now();
     let spec = Source::find(&arguments.source)?.load()?.spec.resolve();
+    let target = match arguments.target {
+        CompileFormat::Nodes(target) => target,
+        CompileFormat::Monitoring(files) => return write_monitoring(files(&spec), &arguments.out).map(|()| 0),
+    };
     let placement = place(&spec, arguments.allow_unplaced)?;
     let plans = compile(
         &Fleet { spec: &spec, units: &units_of(&spec), addresses: &std::collections::BTreeMap::new() },
         &placement,
     );
     let inexpressible = |error: icefield_emit::EmitError| CommandError::new(error.to_string());
-    let emitter = Emitter::new(arguments.target, &spec, &plans).map_err(inexpressible)?;
+    let emitter = Emitter::new(target, &spec, &plans).map_err(inexpressible)?;
     let mut artefacts = Artefacts::open(&arguments.out)?;
     artefacts.write(emitter.shared().map_err(inexpressible)?)?;
     // More threads than cores would only wait for the same disk.
@@ -87,6 +120,15 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
         start.elapsed().as_secs_f64(),
     ))?;
     Ok(0)
+}
+
+fn write_monitoring(files: Vec<NamedText>, folder: &Path) -> Result<(), CommandError> {
+    let mut artefacts = Artefacts::open(folder)?;
+    artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;
+    match artefacts.finish()? {
+        0 => output::line("wrote no files: the file declares no slo()"),
+        written => output::line(&format!("wrote {} to {}", count(written as u64, "file"), folder.display())),
+    }
 }
 
 /// Places every replica on the declared machines, all of them empty.

@@ -65,6 +65,9 @@ pub(crate) struct ServerArgs {
     /// @FILE with one of these; may be given several times
     #[arg(long, value_name = "SINK")]
     audit_to: Vec<String>,
+    /// The folder with the programs that telemetry() may name for alerts
+    #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
+    alert_programs: PathBuf,
     /// The folder for the server's state; no two servers may share one
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -98,6 +101,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         },
     };
     let config = ServerConfig {
+        extras: extras(&security, arguments.alert_programs),
         name: arguments.name,
         listen: arguments.listen,
         security,
@@ -148,6 +152,20 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
             })?;
         Ok(0)
     })
+}
+
+/// Returns what a server gets from the rest of the program.
+fn extras(security: &Security, alert_programs: PathBuf) -> icefield_server::Extras {
+    icefield_server::Extras {
+        pages: icefield_dashboard::pages(),
+        evaluator: Some(crate::dropped_files::evaluate),
+        authorities: connect::authorities_file(),
+        // The developer who may change the file of a cluster without TLS may run any program anyway.
+        alert_programs: match security {
+            Security::Plain(_) => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
+            Security::Tls { .. } => vec![alert_programs],
+        },
+    }
 }
 
 /// The exit code of a server that was removed from its cluster: starting it again is of no use.

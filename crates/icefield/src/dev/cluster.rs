@@ -189,6 +189,11 @@ impl DevCluster {
         Client::local(&self.token, self.urls())
     }
 
+    /// Returns the address with which a browser is logged in to the dashboard.
+    pub(super) fn dashboard(&self) -> String {
+        crate::commands::dashboard::address(&self.urls().into_iter().next().unwrap_or_default(), &self.token)
+    }
+
     /// Returns the URLs of the servers.
     fn urls(&self) -> Vec<String> {
         self.servers.values().map(|(url, _)| url.clone()).collect()

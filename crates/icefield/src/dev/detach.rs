@@ -1,7 +1,6 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -18,6 +17,7 @@ use super::websites::websites;
 use crate::building::build_services;
 use crate::command_error::CommandError;
 use crate::commands::apply::follow;
+use crate::commands::dashboard;
 use crate::followed::Followed;
 use crate::open_files::keep_open_files;
 use crate::render::LiveText;
@@ -43,6 +43,8 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     let log = layout.root().join("dev.log");
     let file = File::create(&log)
         .map_err(|error| CommandError::caused_by(format!("cannot write {}", log.display()), &error))?;
+    // A cluster that fails removes its folder, and with it the name of the log.
+    let mut written = File::open(&log)?;
     keep_open_files();
     let mut child = Command::new(crate::own_binary())
         .arg("dev")
@@ -58,7 +60,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         if let Some(running) = layout.read_running().filter(|running| running.pid == child.id()) {
             break running;
         }
-        ensure_running(&mut child, &log)?;
+        ensure_running(&mut child, &mut written)?;
         if start.elapsed() > limit {
             return Err(CommandError::new("the dev cluster does not start").hint(format!("see {}", log.display())));
         }
@@ -72,7 +74,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             if let Some(revision) = in_force(&client, &spec).await {
                 break revision;
             }
-            ensure_running(&mut child, &log)?;
+            ensure_running(&mut child, &mut written)?;
             if start.elapsed() > limit {
                 return Err(CommandError::new("the file is not in force yet").hint(format!("see {}", log.display())));
             }
@@ -88,8 +90,12 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         for website in websites(&spec, &client.status(None, connect::NO_WAIT).await?) {
             output::line(&format!("  {website}"))?;
         }
-        // The API answers nobody without the token.
         let api = &running.urls()[0];
+        running
+            .token()
+            .iter()
+            .try_for_each(|token| output::line(&format!("  dashboard: {}", dashboard::address(api, token))))?;
+        // The API answers nobody without the token.
         output::line(&format!("  API: curl -H \"Authorization: Bearer $(icefield dev token)\" {api}/v1/status"))?;
         if let Some(git) = running.git {
             while std::net::TcpStream::connect(("127.0.0.1", git.ssh)).is_err() {
@@ -138,7 +144,7 @@ async fn in_force(client: &Client, spec: &Spec) -> Option<Revision> {
 }
 
 /// Returns an error if the background process has ended, and shows the end of its log.
-fn ensure_running(child: &mut Child, log: &Path) -> Result<(), CommandError> {
+fn ensure_running(child: &mut Child, log: &mut File) -> Result<(), CommandError> {
     match child.try_wait()? {
         None => Ok(()),
         Some(status) => {
@@ -149,13 +155,11 @@ fn ensure_running(child: &mut Child, log: &Path) -> Result<(), CommandError> {
 }
 
 /// Returns the last 4 KiB of a log.
-fn tail(log: &Path) -> String {
+fn tail(log: &mut File) -> String {
     const LENGTH: u64 = 4096;
     let mut text = Vec::new();
-    if let Ok(mut file) = File::open(log) {
-        let length = file.metadata().map_or(0, |metadata| metadata.len());
-        let _ = file.seek(SeekFrom::Start(length.saturating_sub(LENGTH)));
-        let _ = file.read_to_end(&mut text);
-    }
+    let length = log.metadata().map_or(0, |metadata| metadata.len());
+    let _ = log.seek(SeekFrom::Start(length.saturating_sub(LENGTH)));
+    let _ = log.read_to_end(&mut text);
     String::from_utf8_lossy(&text).into_owned()
 }

@@ -56,7 +56,9 @@ impl DevSecrets {
         let named = of_units
             .chain(of_sinks)
             .flat_map(|(namespace, names)| names.into_iter().map(|name| (namespace.clone(), name)));
-        let missing: BTreeSet<Id> = named.filter(|id| !there.contains(id)).collect();
+        let of_telemetry =
+            spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets()).map(|name| (None, name.clone()));
+        let missing: BTreeSet<Id> = named.chain(of_telemetry).filter(|id| !there.contains(id)).collect();
         for (namespace, name) in &missing {
             set(client, namespace.as_ref(), name, random()?).await?;
         }

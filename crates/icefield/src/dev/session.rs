@@ -168,6 +168,13 @@ impl Session<'_> {
             self.live.note(&self.cluster.start_git(git, &self.options.build)?.advice())?;
         }
         self.write_running()?;
+        // The token in the address must not end up in a log.
+        let dashboard = if self.live.is_live() {
+            self.cluster.dashboard()
+        } else {
+            "`icefield dashboard` prints its address".into()
+        };
+        self.live.note(&format!("dashboard: {dashboard}"))?;
         if let Some(dns) = self.cluster.dns() {
             let cluster = &evaluated.spec.cluster;
             self.live.note(&format!("DNS for SERVICE.{cluster}.icefield at {} port {}", dns.ip(), dns.port()))?;

@@ -10,7 +10,7 @@ use crate::component::Component;
 use crate::declarations::Declared;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 
-const HEADERS: ParameterDoc = optional(
+pub(super) const HEADERS: ParameterDoc = optional(
     "headers",
     "{\"Authorization\": secret(\"logs\")}",
     "{}",
@@ -83,9 +83,9 @@ pub(crate) static LOKI: Function = Function {
 pub(crate) static OTLP: Function = Function {
     doc: FunctionDoc {
         name: "otlp",
-        summary: "A receiver of OpenTelemetry logs over HTTP, for log_sink().",
+        summary: "A receiver of OpenTelemetry over HTTP, for log_sink() and telemetry().",
         parameters: &[
-            positional("url", "\"https://otel.example:4318\"", "Its URL, with or without /v1/logs."),
+            positional("url", "\"https://otel.example:4318\"", "Its URL. For logs, it may end in /v1/logs."),
             HEADERS,
         ],
         example: "otlp(\"https://otel.example:4318\", headers = {\"Authorization\": secret(\"otel\")})",
@@ -118,7 +118,7 @@ pub(crate) static SYSLOG: Function = Function {
     },
 };
 
-fn endpoint(call: &mut Call<'_, '_>) -> Option<HttpEndpoint> {
+pub(super) fn endpoint(call: &mut Call<'_, '_>) -> Option<HttpEndpoint> {
     let url = call.field("url", |arg| arg.text());
     let (headers, secret_headers) = call.field_or("headers", Default::default(), secret_entries);
     url.map(|url| HttpEndpoint { url, headers, secret_headers })
@@ -133,15 +133,18 @@ fn target(arg: &Arg<'_, '_>) -> Option<SinkTarget> {
     let wanted = "a destination: loki(), otlp(), syslog() or command([\"program\"])";
     arg.component(wanted, |component| match component {
         Component::LogSink(target) => Some(target),
-        // The times of a health check have no meaning here, so only a command without them is accepted.
-        Component::Health(health) => match health.clone() {
-            Health { probe: Probe::Exec { command }, .. } if health == Health::new(health.probe.clone()) => {
-                Some(SinkTarget::Command { command })
-            }
-            _ => None,
-        },
+        Component::Health(health) => plain_command(health).map(|command| SinkTarget::Command { command }),
         _ => None,
     })
+}
+
+/// Returns the words of a `command()`. The times of a health check have no meaning elsewhere, so it must have none.
+pub(super) fn plain_command(health: Health) -> Option<Vec<String>> {
+    let is_plain = health == Health::new(health.probe.clone());
+    match health.probe {
+        Probe::Exec { command } if is_plain => Some(command),
+        _ => None,
+    }
 }
 
 /// Reads an item of the argument `services`.

@@ -19,7 +19,7 @@ pub(crate) static PUSH: Function = Function {
             optional("declarations", "10", "50", "The most declarations of one team. Each branch has one."),
             optional("build_time", "\"10m\"", "\"30m\"", "The longest time for the build of a branch."),
             optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The most memory of a build."),
-            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The most disk space for the builds of a repository."),
+            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The most disk space for the builds of a team."),
             optional("build_processes", "256", "1024", "The most processes and threads of a build."),
             optional(
                 "customise",

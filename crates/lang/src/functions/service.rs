@@ -3,7 +3,7 @@ use icefield_spec::{Health, Service, Unit, Update};
 use super::rule::rules;
 use super::unit::unit;
 use super::volume::named_volume;
-use super::{Function, Outcome, rule, steering, unit};
+use super::{Function, Outcome, objective, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
@@ -95,6 +95,9 @@ pub(crate) static SERVICE: Function = Function {
             steering::AFTER,
             unit::STOP,
             unit::STOP_GRACE,
+            objective::METRICS,
+            objective::REQUEST_METRIC,
+            objective::DEADLINE,
         ],
         example: "service(\"web\",\n    run = exec([\"python3\", \"-m\", \"http.server\", \"$PORT_HTTP\"]),\n    replicas = 3,\n    ports = {\"http\": dynamic()},\n    health = http(\"/\", port = \"http\"),\n)",
     },
@@ -111,6 +114,8 @@ pub(crate) static SERVICE: Function = Function {
             update,
             after: steering::after(call),
             named_volume: named_volume(call, named),
+            metrics: objective::metrics(call),
+            deadline: call.field("deadline", |arg| arg.millis()),
             ..Service::new(replicas(call, daemon), unit)
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Service(Box::new(service)));

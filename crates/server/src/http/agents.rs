@@ -87,15 +87,19 @@ impl AgentClient {
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let answer = self.get(path, patience).await?;
-        let value = match read(answer, most, patience).await {
-            Some(whole) => body::json(whole).await.ok(),
-            None => None,
-        };
-        value.ok_or_else(|| {
-            let message = format!("the agent of node {} gave no answer that this server understands", self.node);
-            Failure::new(ErrorCode::Conflict, message)
-        })
+        body::json(self.bytes(path, patience, most).await?).await.map_err(|_| self.unreadable())
+    }
+
+    /// Does the same for an answer that is not JSON.
+    pub(crate) async fn bytes(&self, path: &str, patience: Duration, most: usize) -> Result<Bytes, Failure> {
+        read(self.get(path, patience).await?, most, patience).await.ok_or_else(|| self.unreadable())
+    }
+
+    fn unreadable(&self) -> Failure {
+        Failure::new(
+            ErrorCode::Conflict,
+            format!("the agent of node {} gave no answer that this server understands", self.node),
+        )
     }
 
     /// Makes the agent remove something. `patience` is the timeout.

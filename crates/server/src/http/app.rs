@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 
-use icefield_api::{AuditFacts, ErrorBody, ErrorCode, ServerStatus, Stale, StateVersion, Trouble};
+use icefield_api::{AuditFacts, ErrorBody, ErrorCode, ServerStatus, Stale, StateVersion, Status, Trouble};
 use icefield_client::{Http, HttpOptions, Keyring};
 use icefield_cluster::access::{RefusalThrottle, SecretReads};
 use icefield_cluster::observe::Observations;
@@ -18,12 +18,16 @@ use super::compute_limit::ComputeLimit;
 use super::failure::Failure;
 use super::joining_names::JoiningNames;
 use super::lineups::Lineups;
+use super::live::LiveView;
+use super::login::Logins;
 use super::parse_memory::ParseMemory;
 use super::request_clock::RequestClock;
 use super::write::Write;
+use crate::Extras;
 use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
 use crate::leading::Leading;
+use crate::monitoring::Monitoring;
 use crate::packages::PackageKeeper;
 use crate::roster::{PeerReports, Roster};
 use crate::vault::Vault;
@@ -77,6 +81,13 @@ pub(crate) struct App {
     pub(crate) parse_memory: ParseMemory,
     /// Keeps requests that all agents send at once from holding up Raft.
     pub(crate) compute_limit: ComputeLimit,
+    /// The history, and the other work for metrics.
+    pub(crate) monitoring: Monitoring,
+    pub(crate) live: LiveView,
+    pub(crate) logins: Logins,
+    /// Locked while files are evaluated.
+    pub(crate) evaluation_turn: Arc<Mutex<()>>,
+    pub(crate) extras: Extras,
     /// Tries out the templates of a spec.
     pub(crate) templates: TemplateWorker,
     /// Time when this server last heard from another server that leads, in milliseconds since 1970; 0 if it has not
@@ -228,6 +239,14 @@ impl App {
         };
         let servers = self.group.seats().into_iter().map(status).collect();
         view::Group { api: self.api.clone(), leader, servers }
+    }
+
+    /// Returns the status of the cluster. Only the leader can.
+    pub(crate) async fn status(&self, state: Arc<State>) -> Result<Status, Failure> {
+        let servers = self.servers();
+        self.look(state, move |state, seen| Some(view::status(state, seen?, servers)))
+            .await?
+            .ok_or_else(Failure::not_leader)
     }
 
     /// Computes something from the state and the observations of the nodes, which are `None` if this server does not

@@ -48,7 +48,7 @@ pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
     let answer = match with_key(operation, &mut parts) {
         // The futures are boxed because thousands of requests wait here, and each would otherwise reserve memory for
         // both.
-        Ok(()) if is_stale(&parts.method, &parts.uri) => Ok(Box::pin(own_answer(app, route, parts, body)).await),
+        Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(own_answer(app, route, parts, body)).await),
         Ok(()) => Box::pin(leaders_answer(app, route, &parts, body)).await,
         Err(failure) => Err(failure),
     };

@@ -1,19 +1,19 @@
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use hyper::body::Body as _;
-use icefield_api::{IdempotencyKey, Operation, ServerStatus};
+use icefield_api::{Operation, ServerStatus};
 use icefield_raft::Member;
 
 use super::answer::Streaming;
 use super::app::App;
 use super::failure::repeat_mark;
 use super::guard::sender_header;
-use super::headers::{FORWARDED, PEER};
+use super::headers::{FORWARDED, KEY, PEER, TRACE, TRACES_OF_REPLICAS};
 use super::limits::BUFFERED_ANSWER;
 use super::watch::forward_timeout;
 
@@ -39,7 +39,7 @@ pub(crate) async fn forward(
 ) -> Result<Response, ForwardError> {
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
     let mut request = app.http.client().request(parts.method.clone(), format!("{}{path}", to.api));
-    for name in [CONTENT_TYPE, AUTHORIZATION, HeaderName::from_static(IdempotencyKey::HEADER)] {
+    for name in [CONTENT_TYPE, AUTHORIZATION, KEY, TRACE] {
         if let Some(value) = parts.headers.get(&name) {
             request = request.header(name, value);
         }
@@ -82,7 +82,8 @@ fn relay(answer: reqwest::Response) -> Response {
     let status = answer.status();
     let header = |name| answer.headers().get(name).cloned();
     let kind = header(CONTENT_TYPE).unwrap_or(HeaderValue::from_static("application/octet-stream"));
-    let others = [RETRY_AFTER, X_CONTENT_TYPE_OPTIONS].map(|name| (header(name.clone()), name));
+    let others = [RETRY_AFTER, X_CONTENT_TYPE_OPTIONS, CACHE_CONTROL, TRACES_OF_REPLICAS]
+        .map(|name| (header(name.clone()), name));
     let marked = answer.headers().clone();
     // The body keeps its exact length, which decides how it is passed on and what its requester is charged.
     let mut response = Response::new(Body::new(reqwest::Body::from(answer)));

@@ -13,7 +13,7 @@ use icefield_api::{
 use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::{Refusal, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_spec::{DeclarationName, RepositoryName};
+use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName};
 
 use super::app::{App, name, settle};
 use super::body::JsonBody;
@@ -22,9 +22,6 @@ use super::failure::Failure;
 use super::secrets::{failure, key_to_seal_with};
 use super::sender::Sender;
 use super::write::JsonWrite;
-
-/// The name of the secret that the SSH host key is derived from.
-const HOST_KEY: &str = "icefield-git-host-key";
 
 /// Returns the user that a key or a token belongs to.
 pub(crate) async fn identify(
@@ -44,7 +41,7 @@ pub(crate) async fn identify(
 
 /// Returns the secret of the host key, and creates it if there is none.
 pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, Failure> {
-    let id = SecretId { namespace: None, name: name(HOST_KEY)? };
+    let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
     // Endpoints that start together must get the same one.
     let _alone = app.apply_turn.lock().await;
     let key = key_to_seal_with(&app).await?;
@@ -203,7 +200,7 @@ pub(crate) async fn step_round(
 
 /// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
 fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, Failure> {
-    let Some(name) = status.follow.credentials.clone().filter(|name| *name != HOST_KEY) else { return Ok(None) };
+    let Some(name) = status.follow.credentials.clone().filter(|name| *name != GIT_HOST_KEY) else { return Ok(None) };
     let id = SecretId { namespace: status.declaration.as_ref().map(|declaration| declaration.team().clone()), name };
     let (Some((_, version)), Some(key)) = (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(failure)?)
     else {

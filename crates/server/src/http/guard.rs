@@ -106,12 +106,12 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     // agents for that: their permission is only confirmed if it would be refused.
     let is_of_agent = token(&parts.headers).is_none();
     let many = is_of_agent && matches!(operation.kind, RequestKind::Heartbeat | RequestKind::NodePlan);
-    let confirms = !many && !is_stale(&parts.method, &parts.uri);
+    let confirms = !many && !is_stale(operation, parts);
     if (verdict.is_err() || confirms) && !state.trust.is_empty() {
         match app.state().await {
             Ok(state) => verdict = authorise(app, &state, operation, parts),
             // A request that accepts this server's own state is also judged by that state.
-            Err(_) if is_stale(&parts.method, &parts.uri) => {}
+            Err(_) if is_stale(operation, parts) => {}
             Err(failure) => return Err(failure),
         }
     }

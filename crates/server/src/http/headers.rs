@@ -1,5 +1,5 @@
 use axum::http::HeaderName;
-use icefield_api::IdempotencyKey;
+use icefield_api::{IdempotencyKey, TraceParent};
 
 /// The header that carries an [`IdempotencyKey`].
 pub(crate) const KEY: HeaderName = HeaderName::from_static(IdempotencyKey::HEADER);
@@ -10,3 +10,9 @@ pub(crate) const FORWARDED: HeaderName = HeaderName::from_static("icefield-forwa
 /// The header in which a server that forwards a request names the original sender. It is only believed if it comes from
 /// a server.
 pub(crate) const PEER: HeaderName = HeaderName::from_static("icefield-peer");
+
+/// The header with the span that a request is a part of.
+pub(crate) const TRACE: HeaderName = HeaderName::from_static(TraceParent::HEADER);
+
+/// The header of a node's plan with the spans of its replicas.
+pub(crate) const TRACES_OF_REPLICAS: HeaderName = HeaderName::from_static(TraceParent::OF_REPLICAS);

@@ -60,7 +60,7 @@ impl LongRequest {
             token: token(&parts.headers).map(str::to_owned),
             operation,
             node,
-            stale: is_stale(&parts.method, &parts.uri),
+            stale: is_stale(operation, parts),
             is_stream,
         })
     }

@@ -17,6 +17,7 @@ use super::agents::AgentClient;
 use super::app::{App, name, settle};
 use super::body::JsonBody;
 use super::failure::Failure;
+use super::headers::TRACES_OF_REPLICAS;
 use super::reading::{Answer, Encoded, Read};
 use super::sender::Sender;
 use super::watch::{self, IndexSource, Watch};
@@ -110,6 +111,8 @@ pub(crate) async fn plan(
     let read = Read::after_wait(&app, watch.stale).await;
     let answer = || Some(read.answer(read.state.node_plan(&node)?).encode());
     let answer = app.compute_limit.run(answer).await;
+    let answer =
+        answer.map(|answer| answer.with_header(TRACES_OF_REPLICAS, app.monitoring.traces.of_node(&read.state, &node)));
     answer.ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))
 }
 

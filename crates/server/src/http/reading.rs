@@ -3,9 +3,10 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::Query;
+use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::response::{IntoResponse, Response};
-use icefield_api::Stale;
+use icefield_api::{Operation, Stale};
 use icefield_cluster::State;
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +77,14 @@ impl<T: Serialize> Answer<T> {
     }
 }
 
+impl<T> Encoded<T> {
+    /// Adds a header, if there is a value for it.
+    pub(crate) fn with_header(mut self, name: HeaderName, value: Option<String>) -> Self {
+        self.response.headers_mut().extend(value.and_then(|value| Some((name, value.try_into().ok()?))));
+        self
+    }
+}
+
 impl<T> IntoResponse for Encoded<T> {
     fn into_response(self) -> Response {
         self.response
@@ -98,7 +107,11 @@ pub(crate) fn add_age_header(stale: Option<Stale>, mut response: Response) -> Re
 
 /// Returns true if a request accepts an answer from this server's own state. Mistakes in its query are reported by its
 /// handler.
-pub(crate) fn is_stale(method: &Method, uri: &Uri) -> bool {
+pub(crate) fn is_stale(operation: &Operation, parts: &Parts) -> bool {
+    operation.is_local || asks_for_stale(&parts.method, &parts.uri)
+}
+
+fn asks_for_stale(method: &Method, uri: &Uri) -> bool {
     #[derive(Deserialize)]
     struct StaleQuery {
         #[serde(default)]
@@ -113,7 +126,7 @@ mod tests {
 
     #[test]
     fn only_what_reads_and_says_so_may_be_out_of_date() {
-        let stale = |method: &str, uri: &str| is_stale(&method.parse().unwrap(), &uri.parse().unwrap());
+        let stale = |method: &str, uri: &str| asks_for_stale(&method.parse().unwrap(), &uri.parse().unwrap());
         assert!(stale("GET", "/v1/status?stale=true"));
         assert!(stale("GET", "/v1/status?after=3&stale=true&wait=5"));
         assert!(!stale("GET", "/v1/status?stale=false"));

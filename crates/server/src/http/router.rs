@@ -13,8 +13,9 @@ use super::failure::Failure;
 use super::guard::front;
 use super::handler::{Route, route};
 use super::{
-    bases, closures, cluster, declarations, endpoints, enrol, git, jobs, nodes, packages, peers, rebalance, rollouts,
-    scale, secrets, servers, services, sessions, specs, trust, usage, volume_moves, volumes,
+    bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, metrics, nodes, packages, peers,
+    rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust, usage, volume_moves,
+    volumes,
 };
 
 /// The OpenAPI document. It is created only once, because it never changes.
@@ -106,6 +107,22 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ListFollows, git::follows),
         route(SetFollow, git::set_follow),
         route(StepRound, git::step_round),
+        route(GetMetrics, metrics::of_server),
+        route(GetNodeMetrics, metrics::of_node),
+        route(GetReplicaMetrics, metrics::of_replica),
+        route(ListScrapeTargets, metrics::targets),
+        route(SendSample, series::sample),
+        route(GetSeries, series::series),
+        route(GetKpis, series::kpis),
+        route(ListBlocks, series::blocks),
+        route(GetBlock, series::block),
+        route(GetService, live::service),
+        route(ListNodeReplicas, live::node_replicas),
+        route(WatchFleet, live::follow),
+        route(Evaluate, live::evaluate),
+        route(GetCaller, live::caller),
+        route(GetLoginOptions, login::options),
+        route(LogIn, login::log_in),
     ]
 }
 
@@ -129,7 +146,8 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         let answer = move |state, extensions, headers, body| peers::answer(rpc, state, extensions, headers, body);
         router = router.route(rpc.path(), post(answer));
     }
-    router.fallback(unknown).method_not_allowed_fallback(wrong_method).with_state(app)
+    let pages = app.extras.pages.clone();
+    router.with_state(app).merge(pages).fallback(unknown).method_not_allowed_fallback(wrong_method)
 }
 
 async fn unknown(uri: Uri) -> Failure {

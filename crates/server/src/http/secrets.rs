@@ -142,6 +142,20 @@ pub(crate) async fn remove(
     Ok(Json(view::secrets(&*app.group.state().await)))
 }
 
+/// Refuses telemetry that names a secret which is not there.
+pub(super) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_spec::Spec) -> Result<(), Failure> {
+    let mut names = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets());
+    match names.find(|name| state.secrets.newest(&SecretId { namespace: None, name: (*name).clone() }).is_none()) {
+        None => Ok(()),
+        Some(name) => {
+            let message = format!(
+                "telemetry() names the secret \"{name}\", which is not there; `icefield secret set {name}` makes it"
+            );
+            Err(Failure::new(ErrorCode::Conflict, message))
+        }
+    }
+}
+
 /// Returns the login for a registry. A deployer could as well give the secret to a service and read it there. All the same, nothing
 /// but such a login leaves here, and only after the request is in the audit log.
 pub(crate) async fn registry_login(

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 
 use super::failure::Failure;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
+use crate::Extras;
 
 /// The limits of connections.
 const LIMITS: Limits = Limits {
@@ -116,6 +117,8 @@ impl Service<Request<Incoming>> for Requests {
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         if let Some(token) = &self.token
             && let Err(refusal) = admit_local(token, request.headers())
+            // A browser has no token before it has the page.
+            && !(refusal.code == ErrorCode::Unauthenticated && Extras::is_page(request.uri().path()))
         {
             return Box::pin(std::future::ready(Ok(Failure::from(refusal).into_response())));
         }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri};
 use icefield_api::{
     ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
     UnplacedReplica,
@@ -19,6 +19,7 @@ use super::blocking::may_block;
 use super::body::JsonBody;
 use super::declarations::{is_shared, namespace, own_basis, prepare, whole_spec};
 use super::failure::Failure;
+use super::headers::TRACE;
 use super::packages::{check_stored, unsent};
 use super::reading::{Answer, Encoded, Read};
 use super::secrets::resolved;
@@ -76,10 +77,12 @@ pub(crate) async fn plan(
 /// Puts a spec in force.
 pub(crate) async fn apply(
     State(app): State<Arc<App>>,
+    headers: HeaderMap,
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
 ) -> Result<Json<ApplyResponse>, Failure> {
     /// The maximum number of times that the plan is made, because something may change while it is being made.
     const TURNS: usize = 10;
+    let (began, parent) = (app.clock.now(), headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok()));
     let mut request = body.parse().await?;
     prepare(&app, &mut request).await?;
     check_readable(&app, &request.spec).await?;
@@ -98,6 +101,7 @@ pub(crate) async fn apply(
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
         let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
         let revision = spec.revision();
+        let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, began);
         let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
         let applied = match app.previous_outcome(&write, &state) {
             Some(first) => first,
@@ -142,7 +146,8 @@ pub(crate) async fn apply(
             continue;
         }
         let version = settle(applied)?;
-        return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan }));
+        let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.who)));
+        return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace }));
     }
 }
 
@@ -203,9 +208,11 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
             format!("a server is silent, or runs an earlier version that cannot read the root of base {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
-    if spec.push.is_some() {
+    let is_measured = |service: &icefield_spec::Service| service.metrics.is_some() || !service.objectives.is_empty();
+    if spec.push.is_some() || spec.telemetry.is_some() || spec.services.values().any(is_measured) {
         super::declarations::check_side_by_side(app).await?;
     }
+    super::secrets::check_telemetry(&*app.group.state().await, spec)?;
     /// The version of the commands in which specs can have leases.
     const LEASES: u32 = 3;
     if spec.lease.is_none() || app.group.state().await.commands >= LEASES {

@@ -53,6 +53,7 @@ impl Group {
             audit_to: Vec::new(),
             timings,
             cluster: Config::default(),
+            extras: Default::default(),
             templates: TemplateWorker::new(Vec::new()),
         };
         let configs: Vec<ServerConfig> = (0..count).map(config).collect();

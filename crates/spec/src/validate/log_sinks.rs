@@ -84,7 +84,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn endpoint(&mut self, at: &str, endpoint: &HttpEndpoint) {
+    pub(super) fn endpoint(&mut self, at: &str, endpoint: &HttpEndpoint) {
         let HttpEndpoint { url, headers, secret_headers } = endpoint;
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         let host = rest.map(|rest| rest.split_once('/').map_or(rest, |(host, _)| host));

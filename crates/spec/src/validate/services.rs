@@ -31,6 +31,7 @@ impl<'a> Check<'a> {
         self.rules(&path, service);
         self.affinity(&path, name, &service.rules);
         self.update(&path, service);
+        self.monitoring(&path, service);
     }
 
     /// Reports settings that do not fit a daemon, whose replicas depend on the nodes alone.

@@ -1,0 +1,118 @@
+//! The facts about replicas that are in none of their files.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use icefield_api::{LastExit, TraceParent};
+use icefield_metrics::exposition::image_of;
+use icefield_plan::{NodePlan, ReplicaId};
+use icefield_spec::{Bytes, Millis, Name, Revision};
+
+use crate::core::{Incarnation, NodeState};
+use crate::data::Home;
+use crate::shim::Outcome;
+
+/// The facts about the planned replicas, and the node's own counts.
+#[derive(Debug, Default)]
+pub(crate) struct Facts {
+    /// The cluster's name; `None` before the first plan.
+    pub(super) cluster: Option<Name>,
+    pub(super) replicas: BTreeMap<ReplicaId, ReplicaFacts>,
+    /// The closures and packages that were fetched, and the attempts that failed.
+    pub(super) fetches: [u64; 2],
+    /// The time that the last start of each replica took, until a sample has it.
+    pub(super) starts: BTreeMap<ReplicaId, Millis>,
+    /// The replicas that have not been healthy with their revision yet, each with the time of its order.
+    starting: BTreeMap<ReplicaId, (Revision, Instant)>,
+    /// The spans in which replicas are to start.
+    spans: BTreeMap<ReplicaId, TraceParent>,
+}
+
+/// The facts about one replica.
+#[derive(Debug, Clone)]
+pub(super) struct ReplicaFacts {
+    revision: Revision,
+    pub(super) image: String,
+    /// The folder and the declared size of each volume.
+    pub(super) volumes: BTreeMap<Name, (PathBuf, Option<Bytes>)>,
+    pub(super) memory_kills: u64,
+    pub(super) last_exit: Option<LastExit>,
+}
+
+impl Facts {
+    /// Follows a new plan. What `state` has running with its planned revision is not starting.
+    pub(crate) fn follow(&mut self, plan: &NodePlan, home: &Home, state: &NodeState) {
+        self.cluster = Some(plan.cluster.clone());
+        let mut before = std::mem::take(&mut self.replicas);
+        for (id, planned) in &plan.replicas {
+            let Some(unit) = plan.unit(id).map(|planned| &planned.unit) else { continue };
+            let (known, revision) = (before.remove(id), planned.revision);
+            if known.as_ref().is_none_or(|known| known.revision != revision) && !unit.once && !state.runs(id, &revision)
+            {
+                self.starting.insert(id.clone(), (revision, Instant::now()));
+            }
+            let folder = home.volumes_used(id, unit.once, &Incarnation::of(plan, planned));
+            let volumes =
+                unit.volumes.iter().map(|(name, volume)| (name.clone(), (folder.join(name.as_str()), volume.size)));
+            let (memory_kills, last_exit) = known.map_or((0, None), |known| (known.memory_kills, known.last_exit));
+            let facts = ReplicaFacts {
+                revision,
+                image: image_of(&unit.run),
+                volumes: volumes.collect(),
+                memory_kills,
+                last_exit,
+            };
+            self.replicas.insert(id.clone(), facts);
+        }
+        self.starting
+            .retain(|id, (revision, _)| plan.replicas.get(id).is_some_and(|planned| planned.revision == *revision));
+        self.starts.retain(|id, _| plan.replicas.contains_key(id));
+    }
+
+    /// Notes the replicas that have become healthy.
+    pub(crate) fn note_starts(&mut self, state: &NodeState) {
+        let started = self
+            .starting
+            .extract_if(.., |id, (revision, _)| state.is_healthy(id) && state.revision(id) == Some(*revision));
+        self.starts.extend(started.map(|(id, (_, since))| (id, since.elapsed().into())));
+    }
+
+    /// Notes the end of a replica's process.
+    pub(crate) fn note_end(&mut self, id: &ReplicaId, outcome: &Outcome) {
+        const KILLED: i32 = 128 + 9;
+        let out_of_memory = matches!(outcome, Outcome::OutOfMemory { .. });
+        let code = match outcome {
+            Outcome::Exited { code, .. } => *code,
+            Outcome::Signalled { signal } => 128 + signal,
+            Outcome::OutOfMemory { .. } | Outcome::Fenced | Outcome::TookPort { .. } => KILLED,
+            Outcome::NotStarted { .. } | Outcome::Failed { .. } | Outcome::Unknown { .. } => return,
+        };
+        if let Some(replica) = self.replicas.get_mut(id) {
+            replica.last_exit = Some(LastExit { code, out_of_memory });
+            replica.memory_kills += u64::from(out_of_memory);
+        }
+    }
+
+    /// Notes that the kernel has killed `count` processes of a replica that goes on.
+    pub(crate) fn note_memory_kills(&mut self, id: &ReplicaId, count: u64) {
+        if let Some(replica) = self.replicas.get_mut(id) {
+            replica.memory_kills += count;
+        }
+    }
+
+    /// Notes the end of an attempt to fetch a closure or a package.
+    pub(crate) fn note_fetch(&mut self, has_failed: bool) {
+        self.fetches[usize::from(has_failed)] += 1;
+    }
+
+    /// Replaces the spans in which replicas are to start.
+    pub(crate) fn set_spans(&mut self, spans: BTreeMap<ReplicaId, TraceParent>) {
+        self.spans = spans;
+    }
+
+    /// Returns the span of a replica that has not been healthy with its revision yet. Later restarts are no part of the apply.
+    pub(crate) fn span(&self, id: &ReplicaId) -> Option<TraceParent> {
+        self.spans.get(id).copied().filter(|_| self.starting.contains_key(id))
+    }
+}

@@ -1,0 +1,80 @@
+//! The metrics of this node: counters that are read when somebody scrapes them, and samples for the cluster's history.
+
+mod counters;
+mod facts;
+mod listener;
+mod round_trips;
+mod sampler;
+mod scrape;
+mod volumes;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::Router;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Json, Response};
+use axum::routing::get;
+use icefield_api::ErrorCode;
+use icefield_dns::QueryCounts;
+use icefield_plan::ReplicaId;
+use icefield_spec::{MetricsEndpoint, Name, ReplicaIndex, ServiceName};
+
+pub(crate) use self::facts::Facts;
+pub(crate) use self::listener::serve_metrics;
+pub(crate) use self::sampler::send_samples;
+use self::volumes::VolumeUse;
+use crate::api::error_response;
+use crate::data::Home;
+use crate::usage::running;
+
+/// The source of this node's metrics. The agent's loop tells it what only the loop knows.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    node: Name,
+    home: Home,
+    facts: Mutex<Facts>,
+    dns_queries: Arc<QueryCounts>,
+    volumes: Arc<VolumeUse>,
+}
+
+impl Meter {
+    pub(crate) fn new(node: Name, home: Home, dns_queries: Arc<QueryCounts>) -> Self {
+        Self { node, home, facts: Mutex::default(), dns_queries, volumes: Arc::default() }
+    }
+
+    /// Locks the facts. The loop needs the lock, too, so nothing slow may be done with it.
+    pub(crate) fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the routes by which servers get the counters, and the own metrics of replicas.
+pub(crate) fn router(meter: Arc<Meter>) -> Router {
+    let counters = async |State(meter): State<Arc<Meter>>| {
+        tokio::task::spawn_blocking(move || meter.counters())
+            .await
+            .map(Json)
+            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+    };
+    Router::new()
+        .route("/v1/counters", get(counters))
+        .route("/v1/replicas/{service}/{index}/metrics", get(own_metrics))
+        .with_state(meter)
+}
+
+async fn own_metrics(
+    State(meter): State<Arc<Meter>>,
+    Path((service, index)): Path<(String, ReplicaIndex)>,
+    Query(endpoint): Query<MetricsEndpoint>,
+) -> Response {
+    let replica = ServiceName::from_file_name(&service).ok().map(|service| ReplicaId::new(service, index));
+    let Some((order, _)) = replica.and_then(|replica| running(&meter.home.replica(&replica))) else {
+        return error_response(ErrorCode::NotFound, "the replica does not run");
+    };
+    let mut text = Vec::new();
+    match scrape::scrape(&order.incarnation, &endpoint, |piece| text.extend_from_slice(piece), |_| {}).await {
+        Ok(()) => text.into_response(),
+        Err(error) => error_response(ErrorCode::Conflict, error.to_string()),
+    }
+}

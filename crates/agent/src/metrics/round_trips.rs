@@ -1,0 +1,31 @@
+//! Measures the network between this node and another one.
+
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::time::{Duration, Instant};
+
+use icefield_api::RoundTrips;
+
+/// The number of round trips, and the pause between them.
+const TRIPS: usize = 5;
+const PAUSE: Duration = Duration::from_millis(10);
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Times some TCP handshakes with the agent at `peer`. Its kernel answers them, so a busy agent does not count, and no further port
+/// has to be open. It blocks.
+pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
+    let address = peer.to_socket_addrs().ok()?.next()?;
+    let trip = |_| {
+        std::thread::sleep(PAUSE);
+        let start = Instant::now();
+        let connection = TcpStream::connect_timeout(&address, PATIENCE).ok()?;
+        let took = start.elapsed().as_secs_f32();
+        // A reset leaves no socket waiting on either side.
+        rustix::net::sockopt::set_socket_linger(&connection, Some(Duration::ZERO)).ok()?;
+        Some(took)
+    };
+    // The first one also looks up the neighbour's address.
+    let mut times = (0..=TRIPS).map(trip).collect::<Option<Vec<f32>>>()?.split_off(1);
+    let jitter = times.windows(2).map(|pair| (pair[1] - pair[0]).abs()).sum::<f32>() / (TRIPS - 1) as f32;
+    times.sort_by(f32::total_cmp);
+    Some(RoundTrips { time: times[TRIPS / 2], jitter })
+}

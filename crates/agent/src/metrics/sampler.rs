@@ -1,0 +1,188 @@
+//! Measures the node whenever the leader wants it, and sends the samples.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use icefield_api::operations::SendSample;
+use icefield_api::{NodeSample, SampleOrder, ServiceSample};
+use icefield_metrics::summary::{Totals, add_sample};
+use icefield_plan::ReplicaId;
+use icefield_spec::MetricsEndpoint;
+use rustix::fs::statvfs;
+use tokio::task::JoinSet;
+
+use super::scrape::{ScrapeError, scrape};
+use super::{Meter, round_trips};
+use crate::core::Incarnation;
+use crate::servers::Servers;
+use crate::time::since_1970;
+use crate::usage::{Measured, measure_running};
+
+/// The time until the first sample, and until the next one if no server has answered.
+const FIRST: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_secs(10);
+/// The longest time that a sample waits for scrapes. Slower ones go into the next sample, so no replica holds up the others.
+const WAIT: Duration = Duration::from_millis(400);
+/// The pause before a replica is scraped again whose metrics have nothing that the history keeps, or were too much.
+const REST: Duration = Duration::from_secs(60);
+
+/// The last measurement of one run of a replica.
+#[derive(Debug)]
+struct Baseline {
+    run: u64,
+    /// The processor time in microseconds, and the moment when it was read.
+    cpu_time: Option<(u64, Instant)>,
+    /// The state of its scrapes; `None` while one is under way.
+    scraper: Option<Scraper>,
+    /// The reason why the last one has failed.
+    problem: Option<String>,
+}
+
+/// The state that one scrape of a replica leaves for the next.
+#[derive(Debug)]
+struct Scraper {
+    /// Its own metrics, and the moment when they were read.
+    totals: Option<(Totals, Instant)>,
+    /// The time until which it is not scraped.
+    rests: Instant,
+}
+
+/// The end of a scrape.
+struct Scraped {
+    id: ReplicaId,
+    run: u64,
+    scraper: Scraper,
+    result: Result<ServiceSample, String>,
+}
+
+/// Sends samples for as long as the future is awaited.
+pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
+    let began = since_1970().millis();
+    let (mut order, mut sample, mut pause) = (SampleOrder::default(), NodeSample::default(), FIRST);
+    let (mut baselines, mut scrapes) = (BTreeMap::new(), JoinSet::new());
+    loop {
+        tokio::time::sleep(pause).await;
+        let (own, peer) = (Arc::clone(&meter), order.peer.take());
+        let measuring = tokio::task::spawn_blocking(move || {
+            let disk = statvfs(own.home.root()).ok().and_then(|disk| {
+                let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
+                Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
+            });
+            (peer.as_deref().and_then(round_trips::measure), disk, measure_running(&own.home))
+        });
+        let Ok((path, disk, running)) = measuring.await else { return };
+        (sample.disk, sample.path) = (disk, path.or(sample.path));
+        follow_runs(&mut baselines, &running, began);
+        sample.replicas = baselines
+            .iter_mut()
+            .zip(running.values())
+            .map(|((id, baseline), now)| (id.clone(), baseline.cores(now), now.memory))
+            .collect();
+        // The counts of a sample that has not arrived go into the next one.
+        sample.services.retain(|service, _| order.scrape.contains_key(service));
+        sample.services.values_mut().for_each(|own| (own.values, own.problem) = Default::default());
+        for (id, own) in scrape_all(&mut scrapes, &mut baselines, &running, &order).await {
+            add_sample(sample.services.entry(id.service).or_default(), own);
+        }
+        sample.starts = meter.facts().starts.clone().into_iter().collect();
+        match servers.client().call(SendSample, [&meter.node], &sample).await {
+            Ok(next) => {
+                meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
+                (order, sample) = (next, NodeSample { path: sample.path, ..NodeSample::default() });
+                pause = order.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
+            }
+            Err(error) => {
+                tracing::debug!(%error, "a sample has not arrived");
+                pause = RETRY;
+            }
+        }
+    }
+}
+
+/// Scrapes the replicas that `order` names. Returns what they have counted since the last call, as far as it is known in time.
+async fn scrape_all(
+    scrapes: &mut JoinSet<Scraped>,
+    baselines: &mut BTreeMap<ReplicaId, Baseline>,
+    running: &BTreeMap<ReplicaId, Measured>,
+    order: &SampleOrder,
+) -> BTreeMap<ReplicaId, ServiceSample> {
+    let mut samples: BTreeMap<ReplicaId, ServiceSample> = BTreeMap::new();
+    let mut take = |baselines: &mut BTreeMap<ReplicaId, Baseline>, Scraped { id, run, scraper, result }| {
+        let Some(baseline) = baselines.get_mut(&id).filter(|baseline| baseline.run == run) else { return };
+        (baseline.scraper, baseline.problem) = (Some(scraper), result.as_ref().err().cloned());
+        let sum = samples.entry(id).or_default();
+        // The gauges of a late scrape would count twice.
+        sum.values.clear();
+        add_sample(sum, result.unwrap_or_default());
+    };
+    while let Some(late) = scrapes.try_join_next() {
+        late.into_iter().for_each(|late| take(baselines, late));
+    }
+    for ((id, baseline), now) in baselines.iter_mut().zip(running.values()) {
+        let Some(endpoint) = order.scrape.get(&id.service).cloned() else { continue };
+        let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.rests <= Instant::now()) else { continue };
+        let (id, run, replica) = (id.clone(), baseline.run, now.order.incarnation.clone());
+        scrapes.spawn(async move {
+            let result = scraper.scrape(&replica, &endpoint).await.map_err(|error| format!("{id}: {error}"));
+            Scraped { id, run, scraper, result }
+        });
+    }
+    let until = tokio::time::Instant::now() + WAIT;
+    while let Ok(Some(scraped)) = tokio::time::timeout_at(until, scrapes.join_next()).await {
+        scraped.into_iter().for_each(|scraped| take(baselines, scraped));
+    }
+    for (id, baseline) in baselines.iter().filter(|(id, _)| order.scrape.contains_key(&id.service)) {
+        samples.entry(id.clone()).or_default().problem = baseline.problem.clone().map(Into::into);
+    }
+    samples
+}
+
+/// Gives each running replica a baseline of its run, and no other. `began` is the time of the agent's start.
+fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap<ReplicaId, Measured>, began: u64) {
+    baselines.retain(|id, baseline| running.get(id).is_some_and(|now| now.order.run == baseline.run));
+    for (id, now) in running {
+        baselines.entry(id.clone()).or_insert_with(|| {
+            // A run is numbered by the time of its start. An earlier agent has reported the requests of one that it started.
+            let age = Duration::from_millis(since_1970().millis().saturating_sub(now.order.run));
+            let start = Instant::now().checked_sub(age).filter(|_| now.order.run >= began && age < REST);
+            let (cpu_time, totals) = (start.map(|start| (0, start)), start.map(|start| (Totals::default(), start)));
+            Baseline {
+                run: now.order.run,
+                cpu_time,
+                scraper: Some(Scraper { totals, rests: Instant::now() }),
+                problem: None,
+            }
+        });
+    }
+}
+
+impl Baseline {
+    /// Returns the cores that the replica has used since the last time.
+    fn cores(&mut self, now: &Measured) -> Option<f32> {
+        let (before, at) = self.cpu_time.replace((now.cpu_time, Instant::now()))?;
+        Some(now.cpu_time.saturating_sub(before) as f32 / at.elapsed().as_micros().max(100_000) as f32)
+    }
+}
+
+impl Scraper {
+    /// Returns the replica's own metrics since the last time.
+    async fn scrape(
+        &mut self,
+        replica: &Incarnation,
+        endpoint: &MetricsEndpoint,
+    ) -> Result<ServiceSample, ScrapeError> {
+        let (start, mut totals, histograms) = (Instant::now(), Totals::default(), endpoint.request_metrics());
+        let scraped = scrape(replica, endpoint, |_| {}, |reading| totals.add(reading, &histograms)).await;
+        // A replica that is expensive and gives nothing must not keep the agent busy.
+        if (scraped.is_err() || totals.is_empty()) && start.elapsed() > Duration::from_millis(20) {
+            self.rests = start + (start.elapsed() * 20).max(Duration::from_secs(1)).min(REST);
+        }
+        scraped?;
+        let since =
+            |(before, at): &(Totals, Instant)| totals.since(before, start.duration_since(*at).as_secs_f64().max(0.1));
+        let sample = self.totals.as_ref().map(since).unwrap_or_default();
+        self.totals = Some((totals, start));
+        Ok(sample)
+    }
+}

@@ -1,0 +1,80 @@
+//! Reads the own metrics of a replica. The replica may send anything, at any pace.
+
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Bytes;
+use hyper::client::conn::http1::Builder;
+use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use icefield_metrics::text::{Reading, TextError, TextReader};
+use icefield_spec::MetricsEndpoint;
+use tokio::io::AsyncReadExt as _;
+use tokio::task::JoinSet;
+
+use crate::core::Incarnation;
+use crate::probe::Target;
+
+/// The time for a whole scrape.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The most bytes that are read at once, and so parsed without a pause for the agent's other work.
+const PIECE: usize = 16 << 10;
+
+/// The reason why a replica's metrics were not read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScrapeError {
+    #[error("its metrics do not come: {0}")]
+    NoAnswer(String),
+    #[error("the request for its metrics has the status {0}")]
+    Status(StatusCode),
+    #[error("its metrics are not complete after {} s", PATIENCE.as_secs())]
+    Slow,
+    #[error("its metrics have more than {} MiB", TextReader::BYTES_OF_REPLICA >> 20)]
+    Large,
+    #[error("its metrics cannot be read: {0}")]
+    Text(#[from] TextError),
+}
+
+/// Scrapes a replica. `on_piece` gets the text, and `visit` each value in it.
+pub(super) async fn scrape(
+    replica: &Incarnation,
+    endpoint: &MetricsEndpoint,
+    mut on_piece: impl FnMut(&[u8]),
+    mut visit: impl FnMut(&Reading<'_>),
+) -> Result<(), ScrapeError> {
+    fn failed(error: impl ToString) -> ScrapeError {
+        ScrapeError::NoAnswer(error.to_string())
+    }
+    let scraping = async {
+        let port = replica.ports.get(&endpoint.port).ok_or_else(|| failed("this revision does not have the port"))?;
+        let target = Target::at(&replica.address, *port).await;
+        let (reader, writer) = target.connect().await.map_err(failed)?.into_split();
+        // The library reads provisional answers for as long as they come.
+        let limited = tokio::io::join(reader.take(2 * TextReader::BYTES_OF_REPLICA as u64), writer);
+        let (mut sender, connection) =
+            Builder::new().max_buf_size(PIECE).handshake(TokioIo::new(limited)).await.map_err(failed)?;
+        // A set aborts its tasks when it is dropped.
+        let mut running = JoinSet::new();
+        running.spawn(connection);
+        let request = Request::get(&endpoint.path).header(HOST, target.to_string()).header(USER_AGENT, "icefield");
+        let request = request.header(ACCEPT, "text/plain; version=0.0.4").header(CONNECTION, "close");
+        let mut answer =
+            sender.send_request(request.body(Empty::<Bytes>::new()).map_err(failed)?).await.map_err(failed)?;
+        if !answer.status().is_success() {
+            return Err(ScrapeError::Status(answer.status()));
+        }
+        let (mut text, mut length) = (TextReader::new(TextReader::SERIES_OF_REPLICA), 0);
+        while let Some(frame) = answer.frame().await {
+            let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
+            length += piece.len();
+            if length > TextReader::BYTES_OF_REPLICA {
+                return Err(ScrapeError::Large);
+            }
+            text.feed(&piece, &mut visit)?;
+            on_piece(&piece);
+        }
+        Ok(text.finish(&mut visit)?)
+    };
+    tokio::time::timeout(PATIENCE, scraping).await.unwrap_or(Err(ScrapeError::Slow))
+}

@@ -1,0 +1,61 @@
+//! Measures volumes on a thread of its own, because a volume may have millions of files, or be on a server that does not answer.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use icefield_api::VolumeCounters;
+use icefield_archive::size_of;
+use icefield_spec::Bytes;
+use rustix::fs::statvfs;
+
+use crate::volumes::MEASURING;
+
+/// The last measurements of the volumes.
+#[derive(Debug, Default)]
+pub(super) struct VolumeUse(Mutex<Kept>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    by_folder: BTreeMap<PathBuf, VolumeCounters>,
+    /// The time from which they are measured again.
+    due: Option<Instant>,
+    is_measuring: bool,
+}
+
+impl VolumeUse {
+    /// Returns the last measurements, and begins the next ones if they are due. `volumes` has each folder with its declared size.
+    pub(super) fn of(self: &Arc<Self>, volumes: Vec<(PathBuf, Option<Bytes>)>) -> BTreeMap<PathBuf, VolumeCounters> {
+        let mut kept = self.kept();
+        if !volumes.is_empty() && !kept.is_measuring && kept.due.is_none_or(|due| due <= Instant::now()) {
+            let this = Arc::clone(self);
+            kept.is_measuring =
+                std::thread::Builder::new().name("volumes".into()).spawn(move || this.measure(volumes)).is_ok();
+        }
+        kept.by_folder.clone()
+    }
+
+    fn measure(&self, volumes: Vec<(PathBuf, Option<Bytes>)>) {
+        let start = Instant::now();
+        let measured = volumes.into_iter().filter_map(|(folder, size)| Some((folder.clone(), measure(&folder, size)?)));
+        let by_folder = measured.collect();
+        // However large the volumes are, this takes at most a hundredth of the time.
+        let pause = (start.elapsed() * 100).max(Duration::from_secs(10));
+        *self.kept() = Kept { by_folder, due: Some(Instant::now() + pause), is_measuring: false };
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn measure(folder: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
+    let disk = statvfs(folder).ok()?;
+    Some(VolumeCounters {
+        used: size_of(folder.parent()?, &[folder.file_name()?.to_str()?], MEASURING).ok()?,
+        capacity: size.map_or(disk.f_blocks.saturating_mul(disk.f_frsize), Bytes::get),
+        inodes: disk.f_files,
+        inodes_used: disk.f_files.saturating_sub(disk.f_ffree),
+    })
+}

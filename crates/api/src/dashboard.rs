@@ -1,0 +1,151 @@
+//! The types that only the dashboard needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use icefield_spec::{DeclarationName, Name, Revision, ServiceName, Spec, Unit, Update};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    NodeState, ReplicaState, ReplicaStatus, Role, RolloutStatus, SecretValue, ServerStatus, ServiceStatus, Severity,
+    Trouble,
+};
+
+/// One server-sent event of the live view. The first one has everything, and later ones what has changed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LiveUpdate {
+    /// The cluster's name; none before the first apply.
+    pub cluster: Option<Name>,
+    /// The servers.
+    pub servers: Vec<ServerStatus>,
+    /// The problems of servers and nodes; at most the first hundred.
+    pub troubles: Vec<Trouble>,
+    /// The number of the newest event.
+    pub last_event: u64,
+    /// The nodes; null for one that is gone.
+    pub nodes: BTreeMap<Name, Option<LiveNode>>,
+    /// The services; null for one that is gone.
+    pub services: BTreeMap<ServiceName, Option<LiveService>>,
+}
+
+/// A node in the live view.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LiveNode {
+    /// Its label `zone`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Its state.
+    pub state: NodeState,
+    /// The processor time and the memory that its replicas use, and the use of its disk, in percent; absent until measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<[u8; 3]>,
+    /// The processor time and the memory that its replicas reserve, in percent.
+    pub reserved: [u8; 2],
+    /// The number of its replicas in each state.
+    pub replicas: BTreeMap<ReplicaState, u32>,
+}
+
+/// A service in the live view.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LiveService {
+    /// The revision that its replicas are to have.
+    pub revision: Revision,
+    /// The wanted number of replicas.
+    pub desired: u32,
+    /// The number of healthy replicas.
+    pub healthy: u32,
+    /// The number of healthy replicas of that revision.
+    pub updated: u32,
+    /// The restarts of its replicas.
+    pub restarts: u32,
+    /// The last rollout, unless it is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutStatus>,
+    /// The message of a replica that is not healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The share of its requests that have failed in the last minutes, in thousandths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub errors: Option<u16>,
+    /// The most urgent alert of its objectives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alert: Option<Severity>,
+}
+
+/// A service with the programs of its revisions.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceDetail {
+    /// Its status.
+    pub status: ServiceStatus,
+    /// The revisions that run, and those that an undo can go back to.
+    pub units: BTreeMap<Revision, Arc<Unit>>,
+    /// The strategy of its rollouts; absent if it is no longer declared.
+    pub update: Option<Update>,
+}
+
+/// The replicas of services that are placed on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeReplicas {
+    /// The replicas, each with its service.
+    pub replicas: Vec<(ServiceName, ReplicaStatus)>,
+}
+
+/// The caller, as a server knows it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CallerStatus {
+    /// The user's name; absent for the developer of a cluster without users.
+    pub name: Option<Name>,
+    /// The user's role.
+    pub role: Role,
+    /// The namespaces that the user may change; all if empty.
+    pub namespaces: BTreeSet<Name>,
+}
+
+/// The ways to log in besides a token.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LoginOptions {
+    /// The address at the provider of OpenID Connect where a login begins, with the client's id; absent without a provider.
+    pub openid: Option<String>,
+}
+
+/// The code with which a provider of OpenID Connect has sent a browser back.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LoginRequest {
+    /// The authorization code.
+    pub code: String,
+    /// The secret whose hash the browser has sent to the provider (RFC 7636).
+    pub verifier: String,
+    /// The address that the browser was sent back to.
+    pub redirect: String,
+}
+
+/// The token of a person who has logged in.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LoginAnswer {
+    /// The token. It is valid for twelve hours.
+    pub token: SecretValue,
+}
+
+/// Starlark files to evaluate.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EvaluateRequest {
+    /// The name of the file to begin with.
+    pub root: String,
+    /// The texts of all files, by their names without a folder.
+    pub files: BTreeMap<String, String>,
+    /// The declaration that they are, if that is not the fleet's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<DeclarationName>,
+}
+
+/// The result of an evaluation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct EvaluateAnswer {
+    /// The spec; absent if the files have mistakes.
+    pub spec: Option<Spec>,
+    /// The mistakes and the warnings, as the command line shows them.
+    pub messages: String,
+}

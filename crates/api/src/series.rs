@@ -1,0 +1,46 @@
+//! The cluster's history of measurements.
+
+use std::collections::BTreeMap;
+
+use icefield_spec::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The measurements of one subject over time.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TimeSeries {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The source of the values.
+    pub source: SeriesSource,
+    /// The times of the points, rising, in milliseconds since 1970 (UTC).
+    pub times: Vec<Timestamp>,
+    /// The values at these times, by name; null where nothing was measured. docs/observability.md lists the names.
+    pub values: BTreeMap<String, Vec<Option<f32>>>,
+}
+
+/// The source of a [`TimeSeries`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum SeriesSource {
+    /// The cluster's own history.
+    History,
+    /// The Prometheus that is declared.
+    Prometheus,
+    /// The cluster's own history, because the declared Prometheus has failed or has nothing.
+    Fallback,
+}
+
+/// The blocks of a server's history.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct HistoryBlocks {
+    /// The key of each block, with the times of its points and the seconds that each covers.
+    pub blocks: Vec<(u64, Vec<(u32, u32)>)>,
+}
+
+/// A part of a block, as servers exchange it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BlockPage {
+    /// The subjects in their order, each with its compressed points in base64. Empty after the last one.
+    pub chunks: Vec<(String, String)>,
+}

@@ -1,0 +1,90 @@
+//! The calls for metrics and their history.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use icefield_api::operations::{
+    Apply, GetBlock, GetKpis, GetMetrics, GetNodeMetrics, GetNodePlan, GetReplicaMetrics, ListBlocks,
+};
+use icefield_api::{ApplyRequest, ApplyResponse, BlockPage, HistoryBlocks, Kpis, TraceParent};
+use icefield_plan::{Generation, GenerationNumber, ReplicaId};
+use icefield_spec::{Millis, Name, ServiceName};
+use reqwest::Response;
+
+use super::sending::absent_is_none;
+use super::{Client, ClientError};
+
+/// The source of metrics.
+#[derive(Debug, Clone, Copy)]
+pub enum MetricsOf<'a> {
+    /// The first server that answers.
+    Server,
+    /// A node and its replicas.
+    Node(&'a Name),
+    /// A replica's own.
+    Replica(&'a ReplicaId),
+}
+
+/// A node's generation, and the spans in which its replicas are to start.
+pub type TracedGeneration = (Generation, BTreeMap<ReplicaId, TraceParent>);
+
+impl Client {
+    /// Returns metrics as text.
+    pub async fn metrics(&self, of: MetricsOf<'_>) -> Result<Bytes, ClientError> {
+        let request = match of {
+            MetricsOf::Server => self.prepare(GetMetrics, [], &())?.request,
+            MetricsOf::Node(node) => self.prepare(GetNodeMetrics, [node], &())?.request,
+            MetricsOf::Replica(replica) => {
+                self.prepare(GetReplicaMetrics, [&replica.service, &replica.index], &())?.request
+            }
+        };
+        Ok(self.repeat(&request, Self::whole).await?.0)
+    }
+
+    /// Returns the key performance indicators of one service or of all, over the time `since`.
+    pub async fn kpis(&self, service: Option<&ServiceName>, since: Millis) -> Result<Kpis, ClientError> {
+        self.answer(self.prepare(GetKpis, [], &())?.query("since", since).query_if("service", service)).await
+    }
+
+    /// Lists the blocks of a server's history: all, or the `recent` ones.
+    pub async fn blocks(&self, recent: bool) -> Result<HistoryBlocks, ClientError> {
+        self.answer(self.prepare(ListBlocks, [], &())?.query("recent", recent)).await
+    }
+
+    /// Returns the subjects after `from` in a block of a server's history.
+    pub async fn block(&self, key: u64, from: &str) -> Result<BlockPage, ClientError> {
+        self.answer(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
+    }
+
+    /// Puts a spec in force, as a part of the trace of `parent`.
+    pub async fn apply_within(
+        &self,
+        request: &ApplyRequest,
+        parent: Option<TraceParent>,
+    ) -> Result<ApplyResponse, ClientError> {
+        self.answer(self.prepare(Apply, [], request)?.within(parent)).await
+    }
+
+    /// Does the same as [`Self::node_plan`], and also returns the spans of the replicas.
+    pub async fn traced_plan(
+        &self,
+        node: &Name,
+        after: GenerationNumber,
+        wait: Duration,
+    ) -> Result<Option<TracedGeneration>, ClientError> {
+        let call = self.prepare(GetNodePlan, [node], &())?.wait(Some(after), wait);
+        let read = |response: Response| async {
+            let header = response.headers().get(TraceParent::OF_REPLICAS).and_then(|value| value.to_str().ok());
+            let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));
+            let spans = entries.filter_map(|(replica, span)| replica.parse().ok().zip(span.parse().ok())).collect();
+            Ok((Self::whole(response).await?, spans))
+        };
+        let answered = self.repeat(&call.request, read).await.and_then(|((body, spans), server)| {
+            let generation = serde_json::from_slice(&body)
+                .map_err(|error| ClientError::Foreign { server, reason: error.to_string() })?;
+            Ok((generation, spans))
+        });
+        absent_is_none(answered)
+    }
+}

@@ -1,0 +1,117 @@
+// The frame of all pages, and the way between them.
+
+import { call, follow, live, mayChange, session, watch } from "./api.js";
+import { fill, h } from "./dom.js";
+import * as format from "./format.js";
+import { activityPage } from "./activity.js";
+import { finishLogin, loginPage } from "./login.js";
+import { nodePage } from "./node.js";
+import { objectivesPage } from "./objectives.js";
+import { overviewPage } from "./overview.js";
+import { dropped, planPage } from "./plan.js";
+import { servicePage } from "./service.js";
+
+const [header, main, notice] = ["header", "main", "#notice"].map((selector) => document.querySelector(selector));
+
+/** The pages by the first part of their address, each with its title in the navigation if it has one. */
+const PAGES = new Map([
+  ["", [overviewPage, "Overview"]],
+  ["objectives", [objectivesPage, "Objectives"]],
+  ["activity", [activityPage, "Activity"]],
+  ["plan", [planPage, "Plan"]],
+  ["service", [servicePage]],
+  ["node", [nodePage]],
+]);
+
+/** These end what the present page does, and what the whole login does. */
+let [page, login] = [new AbortController(), new AbortController()];
+
+function address() {
+  const [, kind = "", name = ""] = location.hash.match(/^#\/([a-z]*)(?:\/([a-z0-9/-]+))?$/) ?? [];
+  return PAGES.has(kind) ? [kind, name] : ["", ""];
+}
+
+function toggleTheme() {
+  const root = document.documentElement;
+  const isDark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+  localStorage.setItem("theme", (root.dataset.theme = isDark ? "light" : "dark"));
+  live.dispatchEvent(new Event("change"));
+}
+
+function showHeader() {
+  const [[kind, name], { caller }] = [address(), session];
+  const links = [...PAGES].filter(([path, [, title]]) => title && caller && (path !== "plan" || mayChange()));
+  document.title = [name || PAGES.get(kind)[1], live.cluster, "Icefield"].filter(Boolean).join(" · ");
+  fill(header,
+    h("a.brand", { href: "#/" }, h("img", { src: "dashboard/icon.svg", alt: "", width: 22, height: 22 }), (caller && live.cluster) || "Icefield"),
+    caller && h("nav", links.map(([path, [, title]]) => h("a", { href: `#/${path}`, "aria-current": path === kind && "page" }, title))),
+    h("div.row",
+      caller?.name && h("span.soft.wide", `${caller.name}, ${caller.role}`),
+      h("button", { onclick: toggleTheme, "aria-label": "Switch between dark and light" }, "◐"),
+      caller?.name && h("button", { onclick: () => showLogin() }, "Log out")));
+}
+
+function showPage() {
+  if (!session.caller) return;
+  page.abort();
+  page = new AbortController();
+  const [kind, name] = address();
+  showHeader();
+  main.replaceChildren(...PAGES.get(kind)[0](page.signal, name).filter(Boolean));
+}
+
+function showLogin(problem) {
+  [page, login].forEach((work) => work.abort());
+  Object.assign(session, { token: null, caller: null });
+  notice.textContent = "";
+  showHeader();
+  main.replaceChildren(loginPage(problem, start));
+}
+
+async function start() {
+  if (!session.token) return showLogin();
+  try {
+    session.caller = await call("caller");
+  } catch (error) {
+    if ([401, 403].includes(error.status)) return showLogin(error.message);
+    notice.textContent = `The cluster does not answer: ${error.message}. Trying again …`;
+    return setTimeout(start, 2000);
+  }
+  login.abort();
+  login = new AbortController();
+  watch(login.signal, showHeader);
+  follow(login.signal, (heard) => {
+    const text = heard ? `The connection is lost, so this is the cluster as of ${format.time(heard)}. Trying again …` : "";
+    if (notice.textContent !== text) notice.textContent = text;
+  });
+  showPage();
+}
+
+/** Takes the token of an address like that which `icefield dev` prints, and removes it from the browser's history. */
+function takeToken() {
+  const token = location.hash.match(/^#token=([\w.-]+)$/)?.[1];
+  if (token) {
+    session.token = token;
+    history.replaceState(null, "", location.pathname);
+  }
+  return token;
+}
+
+addEventListener("hashchange", () => {
+  if (takeToken()) return start();
+  showPage();
+  scrollTo(0, 0);
+  main.focus({ preventScroll: true });
+});
+addEventListener("dragover", (event) => event.preventDefault());
+addEventListener("drop", (event) => {
+  event.preventDefault();
+  if (!session.caller || !mayChange() || !event.dataTransfer.files.length) return;
+  dropped.files = [...event.dataTransfer.files];
+  location.hash === "#/plan" ? showPage() : (location.hash = "#/plan");
+});
+
+if (localStorage.getItem("theme")) document.documentElement.dataset.theme = localStorage.getItem("theme");
+session.onRefused = showLogin;
+takeToken();
+finishLogin().then(start, (error) => showLogin(error.message));

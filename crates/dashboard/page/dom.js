@@ -1,0 +1,79 @@
+// Builds elements. Text only ever becomes a text node, so nothing that a tenant writes is read as markup.
+
+const SVG = new Set(["svg", "path", "line", "text", "g", "title"]);
+
+/** Creates an element from a tag with classes, like "p.soft", optional attributes, and children. Empty children are left out. */
+export function h(selector, ...rest) {
+  const [tag, ...classes] = selector.split(".");
+  const element = SVG.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  const attributes = rest[0]?.constructor === Object ? rest.shift() : {};
+  classes.filter(Boolean).forEach((name) => element.classList.add(name));
+  for (const [name, value] of Object.entries(attributes)) {
+    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    else if (name === "style") Object.assign(element.style, value);
+    else if (value !== false && value != null) element.setAttribute(name, value === true ? "" : value);
+  }
+  element.append(...present(rest));
+  return element;
+}
+
+const present = (children) => children.flat(Infinity).filter((child) => child != null && child !== false && child !== "");
+
+/** Replaces the children of an element unless they are the same, and keeps the keyboard's focus on the same link or button. */
+export function fill(parent, ...children) {
+  const fresh = parent.cloneNode(false);
+  fresh.append(...present(children));
+  if (fresh.isEqualNode(parent)) return;
+  const identity = (element) => element.getAttribute("href") ?? element.getAttribute("aria-label") ?? element.textContent;
+  const focused = parent !== document.activeElement && parent.contains(document.activeElement) && identity(document.activeElement);
+  parent.replaceChildren(...fresh.childNodes);
+  if (focused) [...parent.querySelectorAll("a, button, [tabindex]")].find((one) => identity(one) === focused)?.focus({ preventScroll: true });
+}
+
+/** Creates a titled part of a page. `tools` stand beside the title. */
+export const card = (title, tools, ...body) => h("section.card.stack", h("div.row.apart", h("h2", title), tools), body);
+
+/** Creates a table. Columns whose heading begins with "~" are left out on a phone. */
+export function table(label, headings, rows) {
+  const tag = (name, column) => (headings[column].startsWith("~") ? `${name}.wide` : name);
+  return h("div.scrolls", { tabindex: 0, role: "group", "aria-label": label },
+    h("table",
+      h("thead", h("tr", headings.map((heading, column) => h(tag("th", column), heading.replace("~", ""))))),
+      h("tbody", rows.map((row) => h("tr", row.map((cell, column) => h(tag("td", column), [cell])))))));
+}
+
+/** Creates a bar that is filled to `share`, from 0 to 1, over a paler one that is filled to `behind`. */
+export function bar(share, tone = "busy", behind = 0) {
+  const part = (tag, length) => h(tag, { style: { width: `${Math.min(Math.max(length, 0), 1) * 100}%` } });
+  return h(`span.bar.${tone}`, part("span.behind", behind), part("span", share));
+}
+
+/** Creates a row of figures, each from a label, a value, a note and a tone. */
+export const tiles = (figures) => h("dl.tiles", figures.filter(Boolean).map(([label, value, note, tone = ""]) =>
+  h("div.card", h("dt", label), h(`dd.value.${tone}`, value), note && h("dd.soft", [note]))));
+
+const TONES = {
+  good: ["healthy", "ready", "done", "completed"],
+  bad: ["failed", "unhealthy", "lost", "page"],
+  warn: ["suspect", "rolling-back", "rolled-back", "pending", "undeclared", "ticket", "paused"],
+  soft: ["superseded", "cordoned", "unknown"],
+};
+
+/** Returns the class that colours a state of the API. */
+export const tone = (state) => Object.keys(TONES).find((name) => TONES[name].includes(state)) ?? "busy";
+export const pill = (state, text = state.replace("-", " ")) => h(`span.pill.${tone(state)}`, text);
+export const alertPill = (severity) => pill(severity, severity === "page" ? "urgent" : "soon");
+export const serviceLink = (name) => h("a", { href: `#/service/${name}` }, name);
+export const nodeLink = (name) => h("a", { href: `#/node/${name}` }, name);
+
+/** Asks before an action. Resolves to true if the person agrees. */
+export function confirmed(action, ...explanation) {
+  return new Promise((resolve) => {
+    const button = (tag, text, value) => h(tag, { onclick: () => dialog.close(value) }, text);
+    const dialog = h("dialog.card", { "aria-label": action, onclose: () => (resolve(dialog.returnValue === "yes"), dialog.remove()) },
+      h("div.stack", h("h2", `${action}?`), explanation, h("div.row", button("button", "Cancel", "no"), button("button.primary", action, "yes"))));
+    addEventListener("hashchange", () => dialog.close("no"), { once: true });
+    document.body.append(dialog);
+    dialog.showModal();
+  });
+}

@@ -1,0 +1,45 @@
+// The objectives of all services, and their key performance indicators.
+
+import { call, repeat } from "./api.js";
+import { alertPill, bar, card, fill, h, pill, serviceLink, table } from "./dom.js";
+import * as format from "./format.js";
+
+/** The most rows of a table. The worst come first. */
+const ROWS = 100;
+const known = (value, write) => (value == null ? "–" : write(value));
+
+export function objectiveTable(services) {
+  const all = services.flatMap(({ service, objectives }) => objectives.map((objective) => ({ service, ...objective })));
+  all.sort((one, other) => !one.alert - !other.alert || one.budget_left - other.budget_left);
+  const rows = all.slice(0, ROWS).map(({ service, name, declared, good, budget_left: left, burn_rate: rate, lasts, alert }) => [
+    [h("b", name), " of ", serviceLink(service)],
+    `${declared.objective}%${declared.latency ? ` within ${declared.latency}` : ""}, over ${format.seconds(format.duration(declared.window))}`,
+    known(good, format.percent),
+    [left > 0 ? format.percent(left) : h("span.bad", "used up"), bar(left, left < 0.25 ? "warn" : "good")],
+    `${format.number(rate)}×${lasts ? `, lasts ${format.seconds(format.duration(lasts))}` : ""}`,
+    alert ? alertPill(alert) : pill("healthy", "none"),
+  ]);
+  return table("Objectives", ["Objective", "~Goal", "~Good", "Budget left", "~Burn rate", "Alert"], rows);
+}
+
+function kpiTable(services) {
+  const worst = services.toSorted((one, other) => (one.availability ?? 1) - (other.availability ?? 1) || (other.errors ?? 0) - (one.errors ?? 0));
+  const rows = worst.slice(0, ROWS).map((kpis) => [
+    serviceLink(kpis.service), known(kpis.availability, format.percent), known(kpis.requests, format.whole), known(kpis.errors, format.percent),
+    known(kpis.in_time, format.percent), known(kpis.start_seconds, format.seconds), known(kpis.jitter_seconds, format.seconds),
+  ]);
+  return table("Indicators", ["Service", "Available", "~Requests", "Errors", "~In time", "~Start", "~Jitter"], rows);
+}
+
+export function objectivesPage(signal) {
+  const body = h("div.stack", h("p.soft", "Computing …"));
+  const none = () => h("p", "None is declared. ", h("code", 'slo("checkout", service = "web", objective = 99.9)'), " in the file declares one.");
+  repeat(signal, 30_000, async () => {
+    const { services } = await call("kpis", { signal });
+    fill(body,
+      card("Error budgets", null, services.some((service) => service.objectives.length) ? objectiveTable(services) : none()),
+      services.filter(({ problem }) => problem).slice(0, 10).map(({ problem }) => h("p.warn", problem)),
+      card("The last 24 hours", null, kpiTable(services)));
+  }, (error) => fill(body, h("p.bad", error.message)));
+  return [h("h1", "Objectives"), body];
+}

@@ -1,0 +1,47 @@
+use std::net::Ipv4Addr;
+
+use clap::Args;
+use icefield_api::operations::GetCaller;
+use icefield_pki::LocalToken;
+use tokio::net::TcpListener;
+
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::{connect, output};
+
+/// Prints the address of the dashboard, with your login
+///
+/// Every server has the dashboard, but no browser knows the cluster's own certificates. So for a cluster elsewhere, this serves it
+/// on a port of this machine, with your login, until Ctrl-C.
+#[derive(Debug, Args)]
+pub(crate) struct DashboardArgs {
+    /// The port on this machine; a free one by default
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+}
+
+/// Returns the address with which a browser is logged in at `url`. Browsers send nothing after the `#` anywhere.
+pub(crate) fn address(url: &str, token: &LocalToken) -> String {
+    format!("{url}/#token={}", token.reveal())
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &DashboardArgs) -> Result<u8, CommandError> {
+    let client = connect::require(cluster)?;
+    connect::runtime()?.block_on(async {
+        client.call(GetCaller, [], &()).await?;
+        let servers = client.servers();
+        if let Some(url) = servers.first().filter(|url| url.starts_with("http:"))
+            && let Some(token) = connect::local_token(&servers)?
+        {
+            return output::line(&address(url, &token)).map(|()| 0);
+        }
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await;
+        let listener = listener
+            .map_err(|error| CommandError::caused_by(format!("cannot listen on port {}", arguments.port), &error))?;
+        let token = LocalToken::generate().map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+        output::line(&address(&format!("http://{}", listener.local_addr()?), &token))?;
+        output::print_to_stderr("Open this in a browser on this machine. It works until Ctrl-C.\n");
+        icefield_dashboard::serve_relay(listener, client, token).await;
+        Ok(0)
+    })
+}

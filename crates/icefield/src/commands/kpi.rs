@@ -1,0 +1,35 @@
+use clap::Args;
+use icefield_spec::Millis;
+
+use super::naming::{full_name, service_or_replica};
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::command_error::CommandError;
+use crate::{connect, output, render};
+
+/// Shows how well services do, and how much is left of their error budgets
+///
+/// A service is available while it has a healthy replica. Requests are counted for services that declare their metrics. START is the
+/// time from a node's order to a healthy replica, and JITTER that of the network between its nodes and others.
+#[derive(Debug, Args)]
+pub(crate) struct KpiArgs {
+    /// Only this service
+    #[arg(value_name = "SERVICE")]
+    service: Option<String>,
+    /// The time to look back, up to 30d. Objectives have their own windows
+    #[arg(long, value_name = "DURATION", default_value = "24h")]
+    since: Millis,
+    #[command(flatten)]
+    json: JsonArgs,
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &KpiArgs) -> Result<u8, CommandError> {
+    let client = connect::require(cluster)?;
+    let kpis = connect::runtime()?.block_on(async {
+        let service = match &arguments.service {
+            Some(written) => Some(full_name(&client, &service_or_replica(written)?.0).await?),
+            None => None,
+        };
+        Ok::<_, CommandError>(client.kpis(service.as_ref(), arguments.since).await?)
+    })?;
+    if arguments.json.json { output::json(&kpis) } else { output::print(&render::kpis(&kpis)) }.map(|()| 0)
+}

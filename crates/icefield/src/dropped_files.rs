@@ -1,0 +1,54 @@
+//! Evaluates the files that somebody has dropped on a server's dashboard.
+
+use std::fs;
+use std::process::Command;
+
+use icefield_api::{EvaluateAnswer, EvaluateRequest};
+use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
+use icefield_spec::Spec;
+
+use crate::command_error::CommandError;
+use crate::wanted::team_context;
+
+/// The most files of one request.
+const FILES: usize = 100;
+
+/// Evaluates files in a folder of their own and in a process with limits, as the command line does.
+pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> EvaluateAnswer {
+    try_evaluate(request, in_force)
+        .unwrap_or_else(|error| EvaluateAnswer { spec: None, messages: error.lines().collect::<Vec<_>>().join("\n") })
+}
+
+fn try_evaluate(
+    EvaluateRequest { root, files, declaration }: EvaluateRequest,
+    in_force: Option<Spec>,
+) -> Result<EvaluateAnswer, CommandError> {
+    let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
+    if files.len() > FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
+        return Err(CommandError::new(format!(
+            "give one file, or icefield.star and at most {FILES} files of the same folder"
+        )));
+    }
+    let no_fleet = || CommandError::new("no machines are declared yet");
+    let team = declaration.map(|name| team_context(&name, in_force.ok_or_else(no_fleet)?)).transpose()?;
+    let folder = tempfile::tempdir()?;
+    files.iter().try_for_each(|(name, text)| fs::write(folder.path().join(name), text))?;
+    let is_team = team.is_some();
+    let request = Request {
+        folder: folder.path().into(),
+        root,
+        text: None,
+        vars: Default::default(),
+        limits: Limits::default(),
+        team,
+    };
+    let mut worker = Command::new(crate::own_binary());
+    worker.arg("eval-worker");
+    let Evaluation { spec, diagnostics, notes, .. } = evaluate_isolated(worker, &request);
+    let messages: Vec<String> =
+        notes.into_iter().chain(diagnostics.iter().map(|diagnostic| diagnostic.render(false))).collect();
+    Ok(EvaluateAnswer {
+        spec: spec.map(|spec| if is_team { spec.into_workloads() } else { spec }),
+        messages: messages.join("\n"),
+    })
+}

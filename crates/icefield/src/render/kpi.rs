@@ -1,0 +1,83 @@
+use icefield_api::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
+use icefield_spec::Millis;
+
+use super::table::Table;
+use crate::paint::style;
+
+/// Returns the indicators of services, their objectives, and the reasons why some metrics could not be read.
+pub(crate) fn kpis(kpis: &Kpis) -> String {
+    if kpis.services.is_empty() {
+        return "There are no services.\n".into();
+    }
+    let mut services = Table::new(["SERVICE", "AVAILABLE", "REQUESTS", "ERRORS", "IN TIME", "START", "JITTER"]);
+    let mut objectives = Table::new(["OBJECTIVE", "SERVICE", "GOAL", "GOOD", "BUDGET LEFT", "BURN RATE", "ALERT"]);
+    for service in &kpis.services {
+        services.row(service_row(service));
+        service.objectives.iter().for_each(|objective| objectives.row(objective_row(service, objective)));
+    }
+    let mut text = format!("{}\n{}", style(format!("the last {}", long(kpis.window))).dim(), services.render());
+    if kpis.services.iter().any(|service| !service.objectives.is_empty()) {
+        text = format!("{text}\n{}", objectives.render());
+    }
+    let problems = kpis.services.iter().filter_map(|service| service.problem.as_ref());
+    text.extend(problems.map(|problem| format!("{} {problem}\n", style("!").yellow())));
+    text
+}
+
+fn service_row(kpis: &ServiceKpis) -> [String; 7] {
+    let start = kpis.start_seconds.zip(kpis.slowest_start_seconds);
+    [
+        kpis.service.to_string(),
+        kpis.availability.map_or_else(|| "not measured yet".into(), percent),
+        kpis.requests.map(|requests| format!("{requests:.0}")).unwrap_or_default(),
+        kpis.errors.map(percent).unwrap_or_default(),
+        kpis.in_time
+            .zip(kpis.deadline)
+            .map(|(share, deadline)| format!("{} within {deadline}", percent(share)))
+            .unwrap_or_default(),
+        start.map(|(mean, most)| format!("{}, at most {}", seconds(mean), seconds(most.max(mean)))).unwrap_or_default(),
+        kpis.jitter_seconds.map(seconds).unwrap_or_default(),
+    ]
+}
+
+fn objective_row(service: &ServiceKpis, status: &ObjectiveStatus) -> [String; 7] {
+    let ObjectiveStatus { name, declared, good, budget_left, burn_rate, lasts, alert } = status;
+    let within = declared.latency.map(|latency| format!(" within {latency}")).unwrap_or_default();
+    let lasts = lasts.map(|lasts| format!(", lasts {}", seconds(lasts.duration().as_secs_f64()))).unwrap_or_default();
+    [
+        name.to_string(),
+        service.service.to_string(),
+        format!("{}{within} over {}", declared.objective, long(declared.window)),
+        good.map(percent).unwrap_or_default(),
+        if *budget_left > 0.0 {
+            format!("{}%", (budget_left * 100.0).floor())
+        } else {
+            style("used up").red().to_string()
+        },
+        format!("{burn_rate:.1}{lasts}"),
+        match alert {
+            Some(Severity::Page) => style("page").red().to_string(),
+            Some(Severity::Ticket) => style("ticket").yellow().to_string(),
+            None => String::new(),
+        },
+    ]
+}
+
+/// Writes a share. It is cut and not rounded, so that 99.9999 % does not look perfect.
+fn percent(share: f64) -> String {
+    format!("{}%", (share * 1e5 + 1e-6).floor() / 1e3)
+}
+
+fn seconds(seconds: f64) -> String {
+    let units =
+        [(172_800.0, 86_400.0, "d"), (7_200.0, 3_600.0, "h"), (120.0, 60.0, "m"), (1.0, 1.0, "s"), (1e-3, 1e-3, "ms")];
+    let (_, size, unit) = units.into_iter().find(|(from, ..)| seconds >= *from).unwrap_or((0.0, 1e-6, "µs"));
+    let value = seconds / size;
+    format!("{value:.*}{unit}", usize::from(value < 10.0))
+}
+
+/// Writes a duration, in days if it has several whole ones.
+fn long(time: Millis) -> String {
+    const DAY: u64 = 86_400_000;
+    if time.get() > DAY && time.get().is_multiple_of(DAY) { format!("{}d", time.get() / DAY) } else { time.to_string() }
+}

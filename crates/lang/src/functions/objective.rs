@@ -1,0 +1,142 @@
+use icefield_spec::{Health, MetricsEndpoint, Name, Objective, Percent, Probe, ServiceName, nearest};
+
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::call_site::Location;
+use crate::component::Component;
+use crate::docs::{FunctionDoc, ParameterDoc, optional, positional, required};
+use crate::report::Report;
+use crate::session::Session;
+
+pub(super) const METRICS: ParameterDoc = optional(
+    "metrics",
+    "http(\"/metrics\", port = \"http\")",
+    "None",
+    "The path and the port of its own metrics, in the format of Prometheus.",
+);
+pub(super) const REQUEST_METRIC: ParameterDoc = optional(
+    "request_metric",
+    "\"rpc_duration_seconds\"",
+    "None",
+    "The histogram with the durations of its requests, unless that is http_request_duration_seconds or \
+     http_server_request_duration_seconds.",
+);
+pub(super) const DEADLINE: ParameterDoc = optional(
+    "deadline",
+    "\"50ms\"",
+    "None",
+    "The time within which answers are due; `icefield kpi` shows how many are in time.",
+);
+
+pub(crate) static SLO: Function = Function {
+    doc: FunctionDoc {
+        name: "slo",
+        summary: "Declares a service level objective. Errors, slow answers and times without a healthy replica use up its budget, \
+                  and an alert tells if that goes too fast.",
+        parameters: &[
+            positional("name", "\"checkout\"", "Its name: a-z, 0-9 and '-'."),
+            required("service", "\"front\"", "A service of the same file."),
+            required("objective", "99.9", "The share that must be good, in percent."),
+            optional(
+                "latency",
+                "\"300ms\"",
+                "None",
+                "The longest time of a good request. The service must declare its metrics.",
+            ),
+            optional("window", "\"7d\"", "\"30d\"", "The time over which the share is taken, from 1h to 30d."),
+        ],
+        example: "slo(\"checkout\", service = \"front\", objective = 99.9, latency = \"300ms\", window = \"30d\")",
+    },
+    call: |call| {
+        let name = call.field("name", |arg| arg.name());
+        let service = call.field("service", |arg| Some((arg.service_name()?, arg.location())));
+        let objective = call.field("objective", percent);
+        let latency = call.field("latency", |arg| arg.millis());
+        let window = call.field_or("window", Objective::MAX_WINDOW, |arg| match arg.millis()? {
+            window if (Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&window) => Some(window),
+            _ => arg.refuse("a window is from \"1h\" to \"30d\"", None),
+        });
+        let mut declarations = call.session.declarations.borrow_mut();
+        if let Some(((name, (service, place)), objective)) = name.zip(service).zip(objective)
+            && declarations.count(call)
+        {
+            let objective = Objective { objective, latency, window };
+            declarations.objectives.push(LooseObjective { name, service, place, objective });
+        }
+        Outcome::Nothing
+    },
+};
+
+/// An objective whose service may not be declared yet.
+pub(crate) struct LooseObjective {
+    name: Name,
+    service: ServiceName,
+    /// The place where its service is named.
+    place: Location,
+    objective: Objective,
+}
+
+/// Gives each objective to its service.
+pub(crate) fn attach_objectives(session: &Session<'_>) {
+    let declarations = &mut *session.declarations.borrow_mut();
+    let services = &mut declarations.spec.services;
+    // More than the limit is refused anyway, and each one takes a look at all services.
+    for LooseObjective { name, service, place, objective } in
+        declarations.objectives.drain(..).take(Objective::MOST + 1)
+    {
+        let is_meant = |full: &&ServiceName| service.namespace().is_none() && full.name() == service.name();
+        let found: Vec<ServiceName> = match services.contains_key(&service) {
+            true => vec![service.clone()],
+            false => services.keys().filter(is_meant).take(2).cloned().collect(),
+        };
+        let report = match &found[..] {
+            [full] => match services.get_mut(full).and_then(|own| own.objectives.insert(name.clone(), objective)) {
+                Some(_) => Report::new(place, format!("{service} has an objective {name} already")),
+                None => continue,
+            },
+            [first, ..] => {
+                Report::new(place, format!("several services are called {service}")).help(format!("write \"{first}\""))
+            }
+            [] if declarations.incomplete => continue,
+            [] => {
+                let near = nearest(service.name(), services.keys().map(ServiceName::name));
+                Report::new(place, format!("this file has no service {service}"))
+                    .help(near.map(|near| format!("did you mean \"{near}\"?")))
+            }
+        };
+        session.report(report);
+    }
+}
+
+fn percent(arg: &Arg<'_, '_>) -> Option<Percent> {
+    let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a number such as 99.9", None) };
+    match Percent::try_from(number) {
+        Ok(_) if number < 1.0 => {
+            arg.refuse("an objective is in percent", format!("write {}", (number * 1e6).round() / 1e4))
+        }
+        Ok(percent) => Some(percent),
+        Err(error) => arg.refuse(error.to_string(), None),
+    }
+}
+
+/// Reads the arguments `metrics` and `request_metric` of a service.
+pub(super) fn metrics(call: &mut Call<'_, '_>) -> Option<MetricsEndpoint> {
+    let wanted = "http(PATH, port = NAME), without the options of a health check";
+    let endpoint = call.field("metrics", |arg| {
+        arg.component(wanted, |component| match component {
+            Component::Health(health) if health == Health::new(health.probe.clone()) => match health.probe {
+                Probe::Http { path, port, http } if *http == Default::default() => Some((path, port)),
+                _ => None,
+            },
+            _ => None,
+        })
+    });
+    let is_given = call.given("metrics").is_some();
+    let request_metric = call.field("request_metric", |arg| match is_given {
+        true => arg.text(),
+        false => arg
+            .refuse("the service declares no metrics", "add metrics = http(\"/metrics\", port = \"http\")".to_owned()),
+    });
+    endpoint.map(|(path, port)| MetricsEndpoint { path, port, request_metric })
+}

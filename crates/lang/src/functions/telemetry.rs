@@ -1,0 +1,191 @@
+use icefield_spec::{AlertReceiver, EmailReceiver, HttpEndpoint, Name, OpenIdProvider, SinkTarget, Telemetry};
+
+use super::log_sink::{HEADERS, endpoint, plain_command};
+use super::secret::secret;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::call_site::Location;
+use crate::component::Component;
+use crate::declarations::Origin;
+use crate::docs::{FunctionDoc, optional, positional, required};
+use crate::report::Report;
+
+pub(crate) static TELEMETRY: Function = Function {
+    doc: FunctionDoc {
+        name: "telemetry",
+        summary: "Sets where metrics, traces and alerts go, and how people log in to the dashboard. The cluster measures and keeps \
+                  a history without it.",
+        parameters: &[
+            optional(
+                "every",
+                "\"30s\"",
+                "\"10s\"",
+                "The time between two measurements. A large fleet is measured less often.",
+            ),
+            optional(
+                "export",
+                "otlp(\"http://10.0.0.9:4318\")",
+                "None",
+                "The OpenTelemetry collector for metrics and traces.",
+            ),
+            optional(
+                "prometheus",
+                "prometheus(\"http://10.0.0.9:9090\")",
+                "None",
+                "The Prometheus that charts are read from.",
+            ),
+            optional(
+                "alerts",
+                "[webhook(\"https://chat.example.org/hook\")]",
+                "[]",
+                "The receivers of alerts: webhook(), email(), or a command() in /etc/icefield/alerts on the servers.",
+            ),
+            optional(
+                "login",
+                "openid(\"https://login.example.org\", client = \"icefield\")",
+                "None",
+                "The dashboard's login.",
+            ),
+        ],
+        example: "telemetry(export = otlp(\"http://10.0.0.9:4318\"), alerts = [webhook(\"https://chat.example.org/hook\")])",
+    },
+    call: |call| {
+        let telemetry = Telemetry {
+            every: call.field_or("every", Telemetry::default().every, |arg| arg.millis()),
+            export: call.field("export", collector),
+            prometheus: call.field("prometheus", |arg| {
+                arg.component("made by prometheus()", |component| match component {
+                    Component::Prometheus(endpoint) => Some(endpoint),
+                    _ => None,
+                })
+            }),
+            alerts: call.field_or("alerts", Vec::new(), |arg| arg.items(receiver)),
+            login: call.field("login", |arg| {
+                arg.component("made by openid()", |component| match component {
+                    Component::Login(provider) => Some(provider),
+                    _ => None,
+                })
+            }),
+        };
+        let mut declarations = call.session.declarations.borrow_mut();
+        declarations.telemetry = Some(Origin::take(call));
+        if declarations.spec.telemetry.replace(Box::new(telemetry)).is_some() {
+            let report = Report::new(Location::callee(&call.site), "telemetry() was called already");
+            call.session.report(report.help("put all of it into one call".to_owned()));
+        }
+        Outcome::Nothing
+    },
+};
+
+pub(crate) static PROMETHEUS: Function = Function {
+    doc: FunctionDoc {
+        name: "prometheus",
+        summary: "A Prometheus that scrapes this cluster, for telemetry().",
+        parameters: &[positional("url", "\"http://10.0.0.9:9090\"", "Its URL, without /api/v1."), HEADERS],
+        example: "prometheus(\"http://10.0.0.9:9090\")",
+    },
+    call: |call| {
+        let endpoint = endpoint(call);
+        whole(call, endpoint.map(Component::Prometheus))
+    },
+};
+
+pub(crate) static WEBHOOK: Function = Function {
+    doc: FunctionDoc {
+        name: "webhook",
+        summary: "An HTTP server that gets alerts as JSON, for telemetry(). Slack and Mattermost show their field \"text\".",
+        parameters: &[
+            positional("url", "\"https://chat.example.org/hook\"", "Its URL. Every viewer can read it."),
+            HEADERS,
+        ],
+        example: "webhook(\"https://chat.example.org/hook\", headers = {\"Authorization\": secret(\"chat\")})",
+    },
+    call: |call| {
+        let endpoint = endpoint(call);
+        whole(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
+    },
+};
+
+pub(crate) static EMAIL: Function = Function {
+    doc: FunctionDoc {
+        name: "email",
+        summary: "Mailboxes that get alerts, for telemetry().",
+        parameters: &[
+            positional("to", "\"ops@example.org\"", "The recipient, or a list of them."),
+            required("sender", "\"icefield@example.org\"", "The address of the sender."),
+            required(
+                "server",
+                "\"smtps://mail.example.org\"",
+                "The mail server: smtps://HOST, smtp://HOST:587?tls=required for STARTTLS, or smtp://HOST without TLS.",
+            ),
+            optional("login", "secret(\"mail\")", "None", "The secret with USER:PASSWORD."),
+        ],
+        example: "email(\"ops@example.org\", sender = \"icefield@example.org\", server = \"smtps://mail.example.org\")",
+    },
+    call: |call| {
+        let to = call.field("to", |arg| if arg.is_list() { texts(arg) } else { Some(vec![arg.text()?]) });
+        let (sender, server) = (call.field("sender", |arg| arg.text()), call.field("server", |arg| arg.text()));
+        let login = call.field("login", secret_name);
+        let email =
+            to.zip(sender).zip(server).map(|((to, sender), server)| EmailReceiver { to, sender, server, login });
+        whole(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
+    },
+};
+
+pub(crate) static OPENID: Function = Function {
+    doc: FunctionDoc {
+        name: "openid",
+        summary: "A provider of OpenID Connect by which people log in to the dashboard, for telemetry().",
+        parameters: &[
+            positional("issuer", "\"https://login.example.org\"", "The provider's URL."),
+            required("client", "\"icefield\"", "The id under which the dashboard is registered there."),
+            optional("secret", "secret(\"login\")", "None", "The secret with the client's password."),
+            optional(
+                "viewers",
+                "[\"*@example.org\"]",
+                "[]",
+                "The people who may look: addresses, \"*@DOMAIN\" and \"group:NAME\".",
+            ),
+            optional("deployers", "[\"group:ops\"]", "[]", "The people who may change all namespaces."),
+        ],
+        example: "openid(\"https://login.example.org\", client = \"icefield\", viewers = [\"*@example.org\"])",
+    },
+    call: |call| {
+        let (issuer, client) = (call.field("issuer", |arg| arg.text()), call.field("client", |arg| arg.text()));
+        let secret = call.field("secret", secret_name);
+        let (viewers, deployers) =
+            (call.field_or("viewers", Vec::new(), texts), call.field_or("deployers", Vec::new(), texts));
+        let provider =
+            issuer.zip(client).map(|(issuer, client)| OpenIdProvider { issuer, client, secret, viewers, deployers });
+        whole(call, provider.map(Component::Login))
+    },
+};
+
+/// Returns a component unless one of its arguments was invalid.
+fn whole<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
+    Outcome::component(component.filter(|_| call.broken.is_empty()))
+}
+
+fn texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
+    arg.items(|item| item.text())
+}
+
+fn secret_name(arg: &Arg<'_, '_>) -> Option<Name> {
+    arg.component("made by secret()", secret)
+}
+
+fn collector(arg: &Arg<'_, '_>) -> Option<HttpEndpoint> {
+    arg.component("made by otlp()", |component| match component {
+        Component::LogSink(SinkTarget::Otlp { endpoint }) => Some(endpoint),
+        _ => None,
+    })
+}
+
+fn receiver(arg: &Arg<'_, '_>) -> Option<AlertReceiver> {
+    arg.component("a receiver: webhook(), email() or command([\"program\"])", |component| match component {
+        Component::Alerts(receiver) => Some(receiver),
+        Component::Health(health) => plain_command(health).map(|command| AlertReceiver::Command { command }),
+        _ => None,
+    })
+}

@@ -1,0 +1,252 @@
+//! Collects the samples of nodes, and makes the rows of the history of them.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{Line, NodeSample, NodeState, RoundTrips, ServiceSample, ServiceStatus, Status};
+use icefield_placement::ReplicaId;
+use icefield_spec::{Millis, Name, ReplicaIndex, Service, ServiceName, Spec};
+
+use crate::exposition::is_down;
+use crate::history::{Interval, Points};
+use crate::summary::{add_sample, is_plausible, quantile, within};
+
+/// The things that the history has a table for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject<'a> {
+    /// The whole cluster.
+    Cluster,
+    /// A node.
+    Node(&'a Name),
+    /// A service.
+    Service(&'a ServiceName),
+    /// A replica. It shares its table with its neighbours, and its columns begin with its index: `3_cpu`.
+    Replica(&'a ServiceName, ReplicaIndex),
+}
+
+impl Subject<'_> {
+    /// Returns the name of its table.
+    pub fn key(self) -> String {
+        match self {
+            Self::Cluster => "cluster".into(),
+            Self::Node(node) => format!("node {node}"),
+            Self::Service(service) => format!("service {service}"),
+            Self::Replica(service, index) => format!("replicas {service} {}", index.get() / 64),
+        }
+    }
+}
+
+/// Returns the name of the column with the successful requests that took longer than `limit`.
+pub fn slow_column(limit: Millis) -> String {
+    format!("slower_{}ms_total", limit.get())
+}
+
+/// The values that the history takes each second. This bounds its size, because the step gets longer as the fleet grows.
+const VALUES_PER_SECOND: usize = 3_000;
+/// The most values of one step. Beyond that, single replicas and the own values of services are left out.
+const MOST_VALUES: usize = 200_000;
+
+/// Returns the seconds between two measurements: at least `every`, and more if a step has many `values`.
+pub fn step_seconds(every: Millis, values: usize) -> u32 {
+    let needed = (every.get().div_ceil(1_000) as usize).max(values / VALUES_PER_SECOND);
+    // All of them divide half an hour.
+    [1, 2, 5, 10, 15, 20, 30, 60, 120].into_iter().find(|step| *step as usize >= needed).unwrap_or(300)
+}
+
+/// The use of a node by its replicas.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct NodeLoad {
+    /// The cores.
+    pub cpu: f32,
+    /// The bytes of memory.
+    pub memory: f32,
+    /// The used share of the disk.
+    pub disk: Option<f32>,
+    /// The round trips to another node.
+    pub path: Option<RoundTrips>,
+}
+
+/// The rows of one step, and what the live view shows of it.
+#[derive(Debug, Default)]
+pub struct Frame {
+    /// The row of each subject.
+    pub rows: BTreeMap<String, Points>,
+    /// The load of each node that has reported.
+    pub loads: BTreeMap<Name, NodeLoad>,
+    /// The services whose own metrics could not be read.
+    pub problems: BTreeMap<ServiceName, Line>,
+}
+
+impl Frame {
+    /// Returns the number of its values.
+    pub fn values(&self) -> usize {
+        self.rows.values().map(|row| row.columns.len()).sum()
+    }
+}
+
+/// The samples of the step that is under way.
+#[derive(Debug, Default)]
+pub struct Recorder {
+    nodes: BTreeMap<Name, NodeLoad>,
+    services: BTreeMap<ServiceName, Tally>,
+}
+
+#[derive(Debug, Default)]
+struct Tally {
+    /// The cores and the bytes of each replica.
+    replicas: BTreeMap<ReplicaIndex, (Option<f32>, f32)>,
+    own: Option<ServiceSample>,
+    /// The seconds that the last start of each replica took.
+    starts: BTreeMap<ReplicaIndex, f32>,
+}
+
+type Row = Vec<(String, f32)>;
+
+fn row<const N: usize>(values: [(&str, Option<f32>); N]) -> Row {
+    values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+}
+
+/// Adds up values; `None` if there are none.
+fn sum(values: impl Iterator<Item = f32>) -> Option<f32> {
+    values.map(f64::from).reduce(|one, other| one + other).map(|sum| sum as f32)
+}
+
+impl Recorder {
+    /// Adds a node's sample. It counts only for the replicas in `placed`, which is sorted, because a node may lie.
+    pub fn add(&mut self, node: &Name, placed: &[&ReplicaId], sample: NodeSample) {
+        let NodeSample { replicas, services, starts, disk, path } = sample;
+        let is_own = |replica: &ReplicaId| placed.binary_search(&replica).is_ok();
+        let is_measured = |value: &f32| (0.0..1e6).contains(value);
+        let path = path.filter(|path| is_measured(&path.time) && is_measured(&path.jitter));
+        let mut load = NodeLoad { disk: disk.filter(|disk| (0.0..=1.0).contains(disk)), path, ..NodeLoad::default() };
+        for (replica, cpu, memory) in replicas.into_iter().filter(|(replica, ..)| is_own(replica)) {
+            let cpu = cpu.filter(is_measured);
+            (load.cpu, load.memory) = (load.cpu + cpu.unwrap_or(0.0), load.memory + memory as f32);
+            self.services.entry(replica.service).or_default().replicas.insert(replica.index, (cpu, memory as f32));
+        }
+        for (replica, took) in starts.into_iter().filter(|(replica, _)| is_own(replica)) {
+            self.services
+                .entry(replica.service)
+                .or_default()
+                .starts
+                .insert(replica.index, took.duration().as_secs_f32());
+        }
+        let is_repeated = self.nodes.insert(node.clone(), load).is_some();
+        for (service, mut own) in services {
+            if placed.binary_search_by(|replica| replica.service.cmp(&service)).is_ok() && is_plausible(&own) {
+                // Requests are new in each sample, but gauges would count twice.
+                own.values.retain(|_, _| !is_repeated);
+                add_sample(self.services.entry(service).or_default().own.get_or_insert_default(), own);
+            }
+        }
+    }
+
+    /// Ends the step, and returns its rows.
+    pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
+        let mut rows: BTreeMap<String, Row> = BTreeMap::new();
+        let (mut problems, mut room) =
+            (BTreeMap::new(), MOST_VALUES.saturating_sub(5 * status.nodes.len() + 8 * status.services.len()));
+        let mut fits = |values: usize| room.checked_sub(values).map(|left| room = left).is_some();
+        for service in &status.services {
+            let Some(declared) = spec.services.get(&service.name) else { continue };
+            let tally = self.services.remove(&service.name).unwrap_or_default();
+            let mut own = self.service_row(time, service, &tally);
+            if let Some(sample) = tally.own {
+                own.extend(request_row(declared, &sample));
+                if fits(sample.values.len()) {
+                    own.extend(sample.values.iter().map(|(name, value)| (format!("own.{name}"), *value as f32)));
+                }
+                problems.extend(sample.problem.map(|problem| (service.name.clone(), problem)));
+            }
+            rows.insert(Subject::Service(&service.name).key(), own);
+            let is_kept = fits(2 * tally.replicas.len());
+            for (index, (cpu, memory)) in tally.replicas.into_iter().filter(|_| is_kept) {
+                let values = row([(&format!("{index}_cpu"), cpu), (&format!("{index}_memory"), Some(memory))]);
+                rows.entry(Subject::Replica(&service.name, index).key()).or_default().extend(values);
+            }
+        }
+        for (node, NodeLoad { cpu, memory, disk, path }) in &self.nodes {
+            let (round_trip, jitter) = path.map(|path| (path.time, path.jitter)).unzip();
+            let values = [
+                ("cpu", Some(*cpu)),
+                ("memory", Some(*memory)),
+                ("disk", *disk),
+                ("round_trip", round_trip),
+                ("jitter", jitter),
+            ];
+            rows.insert(Subject::Node(node).key(), row(values));
+        }
+        let cluster = [
+            ("cpu", sum(self.nodes.values().map(|load| load.cpu))),
+            ("memory", sum(self.nodes.values().map(|load| load.memory))),
+            ("healthy", sum(status.services.iter().map(|service| service.healthy as f32))),
+            ("desired", sum(status.services.iter().map(|service| service.desired as f32))),
+            ("nodes", Some(status.nodes.iter().filter(|node| node.state == NodeState::Ready).count() as f32)),
+        ];
+        rows.insert(Subject::Cluster.key(), row(cluster));
+        let rows = rows.into_iter().map(|(subject, row)| (subject, Points::one(time, row))).collect();
+        Frame { rows, loads: self.nodes, problems }
+    }
+
+    fn service_row(&self, (_, seconds): Interval, service: &ServiceStatus, tally: &Tally) -> Row {
+        let nodes = service.replicas.iter().filter_map(|replica| self.nodes.get(replica.node.as_ref()?));
+        let jitters: Vec<f32> = nodes.filter_map(|load| Some(load.path?.jitter)).collect();
+        row([
+            ("cpu", sum(tally.replicas.values().filter_map(|(cpu, _)| *cpu))),
+            ("memory", sum(tally.replicas.values().map(|(_, memory)| *memory))),
+            ("healthy", Some(service.healthy as f32)),
+            ("desired", Some(service.desired as f32)),
+            ("down_total", (service.desired > 0).then_some(if is_down(service) { seconds as f32 } else { 0.0 })),
+            ("jitter", sum(jitters.iter().copied()).map(|sum| sum / jitters.len() as f32)),
+            ("starts_total", sum(tally.starts.values().map(|_| 1.0))),
+            ("start_seconds_total", sum(tally.starts.values().copied())),
+            ("start_seconds_max", tally.starts.values().copied().reduce(f32::max)),
+        ])
+    }
+}
+
+fn request_row(declared: &Service, sample: &ServiceSample) -> Row {
+    if sample.requests == 0.0 && sample.buckets.is_empty() {
+        return Row::new();
+    }
+    let mut values = row([
+        ("requests_total", Some(sample.requests as f32)),
+        ("errors_total", Some(sample.errors as f32)),
+        ("latency_p50", quantile(sample, 0.5).map(|seconds| seconds as f32)),
+        ("latency_p99", quantile(sample, 0.99).map(|seconds| seconds as f32)),
+    ]);
+    for limit in declared.objectives.values().filter_map(|objective| objective.latency).chain(declared.deadline) {
+        let slow = sample.requests - sample.errors - within(sample, limit.get() as f64 / 1e3);
+        values.push((slow_column(limit), slow.max(0.0) as f32));
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_speaks_only_for_its_own_replicas_and_its_gauges_count_once() {
+        let [own, foreign]: [ReplicaId; 2] = ["web/0", "db/0"].map(|replica| replica.parse().unwrap());
+        let metrics =
+            ServiceSample { requests: 5.0, values: [("queue".to_owned(), 3.0)].into(), ..ServiceSample::default() };
+        let sample = NodeSample {
+            replicas: vec![(own.clone(), Some(f32::NAN), 7), (foreign.clone(), Some(1.0), 9)],
+            services: [&own, &foreign].map(|replica| (replica.service.clone(), metrics.clone())).into(),
+            ..NodeSample::default()
+        };
+        let mut recorder = Recorder::default();
+        for _ in 0..2 {
+            recorder.add(&"n1".parse().unwrap(), &[&own], sample.clone());
+        }
+        assert_eq!(recorder.services.keys().collect::<Vec<_>>(), [&own.service]);
+        assert_eq!(recorder.services["web"].own, Some(ServiceSample { requests: 10.0, ..metrics }));
+        assert_eq!((recorder.nodes["n1"].cpu, recorder.nodes["n1"].memory), (0.0, 7.0));
+    }
+
+    #[test]
+    fn a_larger_fleet_is_measured_less_often() {
+        let every = Millis::new(10_000);
+        assert_eq!([0, 30_000, 50_000, 160_000].map(|values| step_seconds(every, values)), [10, 10, 20, 60]);
+    }
+}

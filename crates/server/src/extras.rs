@@ -1,0 +1,28 @@
+use std::path::PathBuf;
+
+use axum::Router;
+use icefield_api::{EvaluateAnswer, EvaluateRequest};
+use icefield_spec::Spec;
+
+/// Evaluates Starlark files, given the spec in force. It may block, and must be safe with any files.
+pub type Evaluator = fn(EvaluateRequest, Option<Spec>) -> EvaluateAnswer;
+
+/// The parts of a server that its program provides. A server works without any of them.
+#[derive(Debug, Clone, Default)]
+pub struct Extras {
+    /// Pages that anybody may get, at `/` and below `/dashboard/`.
+    pub pages: Router,
+    /// The evaluation of files that are dropped on the dashboard.
+    pub evaluator: Option<Evaluator>,
+    /// A PEM file with the authorities that are trusted for servers outside the cluster.
+    pub authorities: PathBuf,
+    /// The folders with the programs that may get alerts.
+    pub alert_programs: Vec<PathBuf>,
+}
+
+impl Extras {
+    /// Returns true if a path is one of those for [`Self::pages`].
+    pub(crate) fn is_page(path: &str) -> bool {
+        path == "/" || path.starts_with("/dashboard/")
+    }
+}

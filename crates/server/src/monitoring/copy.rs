@@ -1,0 +1,79 @@
+//! Copies from the other servers what this one's history lacks.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use icefield_client::Client;
+use icefield_metrics::history::{Interval, Points};
+
+use super::now;
+use crate::http::App;
+
+/// The number of rounds after which all blocks are compared, and not only the recent ones.
+const WHOLE: u32 = 30;
+
+/// Compacts and copies, for as long as the future is awaited.
+pub(super) async fn run(app: &App) {
+    let mut until_whole = 0;
+    loop {
+        let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().every.duration());
+        let step = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
+        tokio::time::sleep(every.unwrap_or(step).min(Duration::from_secs(5))).await;
+        // Raft needs what is left of the disk.
+        if app.group.full().is_some() {
+            continue;
+        }
+        let time = now(app);
+        if app.monitoring.history.with(move |history| history.compact(time)).await.is_none() {
+            until_whole = 0;
+            continue;
+        }
+        let mut is_complete = true;
+        for seat in app.group.seats().into_iter().filter(|seat| seat.member.name != app.group.name()) {
+            let other = Client::over(app.http.clone(), [seat.member.api]).retry_for(Duration::ZERO);
+            is_complete &= copy_from(app, &other, until_whole > 0).await.is_some();
+        }
+        until_whole = match until_whole {
+            0 if is_complete => WHOLE,
+            // A server that is back may have what nobody else has.
+            0 => WHOLE / 6,
+            rounds => rounds - 1,
+        };
+    }
+}
+
+async fn copy_from(app: &App, other: &Client, only_recent: bool) -> Option<()> {
+    let mut blocks = other.blocks(only_recent).await.ok()?.blocks;
+    // The newest steps come first, because people look at them; then the fine blocks, which also give coarse points.
+    blocks.sort_by_key(|(key, _)| (key >> 32, std::cmp::Reverse(*key)));
+    let history = &app.monitoring.history;
+    let lacking = history.with(move |history| {
+        blocks
+            .into_iter()
+            .filter_map(|(key, times)| {
+                history.lacks(key, &times).map(|lacks| lacks.then_some((key, times))).transpose()
+            })
+            .collect()
+    });
+    let lacking: Vec<(u64, Vec<Interval>)> = lacking.await?;
+    for (key, times) in lacking {
+        let mut after = String::new();
+        loop {
+            let page = other.block(key, &after).await.ok()?.chunks;
+            let last = page.last().map(|(subject, _)| subject.clone());
+            // Only the last page, which is empty, makes the block complete.
+            let times = if last.is_none() { times.clone() } else { Vec::new() };
+            let decode = |(subject, chunk): (String, String)| {
+                Some((subject, Points::decode(&BASE64.decode(chunk.as_bytes()).ok()?)?))
+            };
+            history.with(move |history| history.add(key, page.into_iter().filter_map(decode), &times)).await?;
+            match last {
+                Some(last) if last > after && app.group.full().is_none() => after = last,
+                Some(_) => return None,
+                None => break,
+            }
+        }
+    }
+    Some(())
+}

@@ -1,0 +1,110 @@
+//! Brings an alert to one receiver.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{Alert, EventKind};
+use icefield_raft::blocking;
+use icefield_spec::{AlertReceiver, EmailReceiver};
+use lettre::message::header::ContentType;
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::{Message, SmtpTransport, Transport as _};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::Semaphore;
+
+use super::add_event;
+use super::outside::{OutsideError, secret};
+use crate::http::App;
+
+/// The time for one attempt.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// The pauses between the attempts, in seconds: a quarter of an hour in all.
+const PAUSES: [u64; 8] = [1, 4, 15, 40, 120, 240, 240, 240];
+
+/// Tries until the receiver has the alert, or the attempts are used up. The first failure and the last one become events.
+pub(super) async fn deliver(app: Arc<App>, receiver: AlertReceiver, alert: Arc<Alert>, turns: Arc<Semaphore>) {
+    for (attempt, pause) in PAUSES.map(Some).into_iter().chain([None]).enumerate() {
+        let error = {
+            let _turn = turns.acquire().await;
+            match tokio::time::timeout(PATIENCE, send(&app, &receiver, &alert)).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error,
+                Err(_) => OutsideError::Slow,
+            }
+        };
+        if attempt == 0 || pause.is_none() {
+            let kind = match &receiver {
+                // The path of a webhook is often its password.
+                AlertReceiver::Webhook { endpoint } => {
+                    let host = endpoint.url.split(['/', '?']).nth(2).and_then(|host| host.rsplit('@').next());
+                    format!("the webhook at {}", host.unwrap_or_default())
+                }
+                AlertReceiver::Email(email) => format!("e-mail to {}", email.to.join(", ")),
+                AlertReceiver::Command { .. } => "a command".into(),
+            };
+            let next = if pause.is_some() { "is tried again" } else { "is given up" };
+            let message = format!("the alert of {} by {kind} {next}: {error}", alert.objective.name);
+            add_event(&app, EventKind::Objective, format!("service {}", alert.service), message).await;
+        }
+        tokio::time::sleep(Duration::from_secs(pause.unwrap_or(0))).await;
+    }
+}
+
+async fn send(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), OutsideError> {
+    let json = serde_json::to_vec(alert).map_err(OutsideError::other)?;
+    match receiver {
+        AlertReceiver::Webhook { endpoint } => app.monitoring.outside.post(app, endpoint, &endpoint.url, json).await,
+        AlertReceiver::Email(email) => mail(app, email, alert).await,
+        AlertReceiver::Command { command } => run(&app.extras.alert_programs, command, &json).await,
+    }
+}
+
+async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), OutsideError> {
+    let state = alert.objective.alert.map_or_else(|| "over".into(), |severity| severity.to_string());
+    let subject = format!("[{}] {state}: {} of {}", alert.cluster, alert.objective.name, alert.service);
+    let mut message = Message::builder().from(email.sender.parse().map_err(OutsideError::other)?).subject(subject);
+    for recipient in &email.to {
+        message = message.to(recipient.parse().map_err(OutsideError::other)?);
+    }
+    let text = format!("{}\n\n`icefield kpi {}` shows more.\n", alert.text, alert.service);
+    let message = message.header(ContentType::TEXT_PLAIN).body(text).map_err(OutsideError::other)?;
+    let mut login = None;
+    if let Some(name) = &email.login {
+        let value = secret(app, name).await?;
+        let parts = value.text().and_then(|text| text.trim_end().split_once(':'));
+        let (user, password) =
+            parts.ok_or_else(|| OutsideError::other(format!("the secret {name} is not USER:PASSWORD")))?;
+        login = Some(Credentials::new(user.into(), password.into()));
+    }
+    let server = email.server.clone();
+    let sent = blocking(move || {
+        let transport = SmtpTransport::from_url(&server)?.timeout(Some(PATIENCE / 2));
+        login
+            .into_iter()
+            .fold(transport, |transport, login| transport.credentials(login))
+            .build()
+            .send(&message)
+            .map(drop)
+    });
+    sent.await.map_err(OutsideError::other)?.map_err(OutsideError::other)
+}
+
+/// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
+async fn run(folders: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), OutsideError> {
+    let (name, arguments) = command.split_first().ok_or_else(|| OutsideError::other("the command is empty"))?;
+    let program = folders.iter().map(|folder| folder.join(name)).find(|path| !name.contains('/') && path.is_file());
+    let program = program.ok_or_else(|| {
+        OutsideError::other(format!("{name} is not among the programs for alerts on the leading server"))
+    })?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
+    let mut child = command.spawn().map_err(OutsideError::other)?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A program need not read it.
+        let _ = stdin.write_all(input).await;
+    }
+    let status = child.wait().await.map_err(OutsideError::other)?;
+    if status.success() { Ok(()) } else { Err(OutsideError::other(format!("{name} has ended with {status}"))) }
+}

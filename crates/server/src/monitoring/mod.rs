@@ -1,0 +1,121 @@
+//! A server's work for metrics. Every server keeps the history and copies it from the others (`copy`). The leader also records it
+//! (`record`), raises alerts (`alerts`), and exports metrics (`export`) and the traces of applies (`traces`).
+//!
+//! None of it is needed to run the cluster. So no failure here ends the server, and all that takes time runs on other threads.
+
+mod alerts;
+mod copy;
+mod deliver;
+mod export;
+mod outside;
+mod own_metrics;
+mod prometheus;
+mod record;
+mod store;
+mod traces;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use icefield_api::{EventKind, Line, Severity};
+use icefield_cluster::Command;
+use icefield_metrics::recorder::{NodeLoad, Recorder};
+use icefield_raft::Leader;
+use icefield_spec::{Name, ServiceName};
+use tokio::sync::Semaphore;
+
+pub(crate) use self::outside::{Outside, OutsideError, read_json, secret};
+pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
+pub(crate) use self::prometheus::read_charts;
+use self::store::HistoryStore;
+pub(crate) use self::traces::Traces;
+use crate::http::App;
+
+/// The data that a server's requests and tasks for metrics share.
+pub(crate) struct Monitoring {
+    pub(crate) history: HistoryStore,
+    pub(crate) traces: Traces,
+    pub(crate) outside: Outside,
+    /// The seconds between two measurements.
+    pub(crate) step: AtomicU32,
+    /// Limits the scrapes of this server at a time. Each holds a status and a thread.
+    pub(crate) scrapes: Arc<Semaphore>,
+    recorder: Mutex<Recorder>,
+    latest: Mutex<Arc<Latest>>,
+}
+
+/// The results of the last step.
+#[derive(Debug, Default)]
+pub(crate) struct Latest {
+    pub(crate) loads: BTreeMap<Name, NodeLoad>,
+    /// The services whose own metrics could not be read.
+    pub(crate) problems: BTreeMap<ServiceName, Line>,
+    /// The requests and the errors of each service in the steps of the last two minutes.
+    pub(crate) requests: BTreeMap<ServiceName, Vec<[f32; 2]>>,
+    /// The most urgent alert of each service.
+    pub(crate) alerts: BTreeMap<ServiceName, Severity>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Monitoring {
+    /// Creates it for the server with the folder `data`. `authorities` are those for servers outside the cluster.
+    pub(crate) fn new(data: &Path, authorities: &Path) -> Self {
+        Self {
+            history: HistoryStore::new(data.join("history.redb")),
+            traces: Traces::default(),
+            outside: Outside::new(authorities),
+            step: AtomicU32::new(10),
+            scrapes: Arc::new(Semaphore::new(4)),
+            recorder: Mutex::default(),
+            latest: Mutex::default(),
+        }
+    }
+
+    /// Locks the samples of the step that is under way.
+    pub(crate) fn recorder(&self) -> MutexGuard<'_, Recorder> {
+        lock(&self.recorder)
+    }
+
+    /// Returns the results of the last step.
+    pub(crate) fn latest(&self) -> Arc<Latest> {
+        Arc::clone(&lock(&self.latest))
+    }
+}
+
+/// Does the work for as long as the future is awaited.
+pub(crate) async fn run(app: Arc<App>) {
+    let lead = async {
+        let mut leader = app.group.leader();
+        loop {
+            let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone())
+            else {
+                return;
+            };
+            tokio::select! {
+                _ = leader.wait_for(|leader| *leader != term) => {}
+                () = record::run(&app) => {}
+                () = export::run(&app) => {}
+            }
+            (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
+        }
+    };
+    tokio::join!(lead, copy::run(&app));
+    // The server takes the first task that ends for the one that serves requests.
+    std::future::pending::<()>().await;
+}
+
+/// Returns the time in seconds since 1970.
+pub(crate) fn now(app: &App) -> u32 {
+    u32::try_from(app.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
+}
+
+/// Adds an event. Returns false if the servers have not agreed on it.
+async fn add_event(app: &App, kind: EventKind, subject: String, message: String) -> bool {
+    let notes = vec![(kind, subject, Line::from(message).into())];
+    app.group.propose(Command::Note { at: app.clock.now(), notes }).await.is_ok()
+}

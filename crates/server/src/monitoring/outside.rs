@@ -1,0 +1,140 @@
+//! Requests to servers outside the cluster: collectors, Prometheus, webhooks, providers of logins.
+
+use std::error::Error as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use icefield_api::SecretValue;
+use icefield_cache::public_config;
+use icefield_client::{Http, HttpOptions, read_body, send_untrusted};
+use icefield_cluster::state::SecretId;
+use icefield_spec::{HttpEndpoint, Name};
+use reqwest::header::{CONTENT_TYPE, HeaderValue};
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
+
+use crate::http::App;
+
+/// The time for a whole request.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The reason why a request has failed. It has nothing of the answer's body, which may repeat a secret, or come from a port that
+/// only this machine should reach.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OutsideError {
+    #[error("the answer has the status {0}")]
+    Status(StatusCode),
+    #[error("no answer has come in time")]
+    Slow,
+    #[error("the answer is not what was expected")]
+    Unexpected,
+    #[error("the secret {0} cannot be used; `icefield secret set {0}` sets it")]
+    Secret(Name),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl OutsideError {
+    pub(crate) fn other(cause: impl ToString) -> Self {
+        Self::Other(cause.to_string())
+    }
+}
+
+impl From<reqwest::Error> for OutsideError {
+    fn from(error: reqwest::Error) -> Self {
+        let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
+        if error.is_timeout() {
+            Self::Slow
+        } else {
+            Self::Other(cause.unwrap_or_else(|| error.without_url().to_string()))
+        }
+    }
+}
+
+/// The HTTP clients for such servers. They follow no redirects, because headers may hold secrets.
+pub(crate) struct Outside {
+    authorities: PathBuf,
+    /// The clients without and with TLS, which are made when they are first needed.
+    clients: [OnceCell<Http>; 2],
+}
+
+impl Outside {
+    pub(super) fn new(authorities: &Path) -> Self {
+        Self { authorities: authorities.into(), clients: Default::default() }
+    }
+
+    /// Begins a request.
+    pub(crate) async fn request(&self, method: Method, url: &str) -> Result<RequestBuilder, OutsideError> {
+        let is_secure = url.starts_with("https:");
+        let http = self.clients[usize::from(is_secure)].get_or_try_init(async || {
+            let failed = |error: String| {
+                OutsideError::Other(format!("no authority is known ({}: {error})", self.authorities.display()))
+            };
+            let mut tls = None;
+            if is_secure {
+                let text =
+                    tokio::fs::read_to_string(&self.authorities).await.map_err(|error| failed(error.to_string()))?;
+                tls = Some(public_config(&text).map_err(|error| failed(error.to_string()))?);
+            }
+            Ok::<_, OutsideError>(Http::new(HttpOptions { connect: PATIENCE / 2, ..HttpOptions::default() }, tls))
+        });
+        Ok(http.await?.client().request(method, url).timeout(PATIENCE))
+    }
+
+    /// Begins a request with the headers of `endpoint`.
+    pub(super) async fn request_to(
+        &self,
+        app: &App,
+        endpoint: &HttpEndpoint,
+        method: Method,
+        url: &str,
+    ) -> Result<RequestBuilder, OutsideError> {
+        let request = self.request(method, url).await?;
+        let mut request = endpoint.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        for (header, name) in &endpoint.secret_headers {
+            let value = HeaderValue::from_bytes(secret(app, name).await?.reveal().trim_ascii());
+            let mut value = value.map_err(|_| OutsideError::Secret(name.clone()))?;
+            value.set_sensitive(true);
+            request = request.header(header, value);
+        }
+        Ok(request)
+    }
+
+    /// Sends JSON with the headers of `endpoint`.
+    pub(super) async fn post(
+        &self,
+        app: &App,
+        endpoint: &HttpEndpoint,
+        url: &str,
+        json: Vec<u8>,
+    ) -> Result<(), OutsideError> {
+        let request = self.request_to(app, endpoint, Method::POST, url).await?;
+        let answer = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
+        let status = answer.status();
+        // With its body read, the connection can be used again.
+        let _ = read_body(answer, 4 << 10).await;
+        if status.is_success() { Ok(()) } else { Err(OutsideError::Status(status)) }
+    }
+}
+
+/// Sends a request, and reads an answer of at most a megabyte.
+pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, OutsideError> {
+    let answer = send_untrusted(request).await?;
+    if !answer.status().is_success() {
+        return Err(OutsideError::Status(answer.status()));
+    }
+    serde_json::from_slice(&read_body(answer, 1 << 20).await?).map_err(|_| OutsideError::Unexpected)
+}
+
+/// Returns the newest value of a secret without a namespace.
+pub(crate) async fn secret(app: &App, name: &Name) -> Result<SecretValue, OutsideError> {
+    let (state, id) = (app.group.state().await, SecretId { namespace: None, name: name.clone() });
+    let open = || app.vault.cluster_key(&state).ok()??.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok();
+    open().ok_or_else(|| OutsideError::Secret(name.clone()))
+}
+
+/// Returns the URL at which a collector takes a `signal`: `metrics` or `traces`.
+pub(super) fn collector_url(endpoint: &HttpEndpoint, signal: &str) -> String {
+    format!("{}/v1/{signal}", endpoint.url.trim_end_matches('/').trim_end_matches("/v1/logs"))
+}

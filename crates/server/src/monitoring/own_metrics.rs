@@ -1,0 +1,121 @@
+//! The metrics of this server, and those that it gets from agents.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use icefield_api::{NodeCounters, Status, percent_encode};
+use icefield_cluster::State;
+use icefield_metrics::exposition::{
+    Exposition, Histogram, expose_cluster, expose_kubernetes, expose_node, own_process, write,
+};
+use icefield_metrics::text::TextReader;
+use icefield_placement::ReplicaId;
+use icefield_spec::Name;
+
+use crate::http::{AgentClient, App, Failure, blocking};
+
+/// The time for an agent's answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Everything that the metrics of a server are computed from.
+pub(crate) struct ServerMetrics {
+    state: Arc<State>,
+    /// The status of the cluster, if this server leads.
+    status: Option<Status>,
+    /// The term, and the numbers of stored and of applied log entries.
+    progress: [u64; 3],
+    servers: usize,
+    decisions: Histogram,
+    history_bytes: u64,
+}
+
+impl ServerMetrics {
+    pub(crate) async fn read(app: &App) -> Self {
+        let state = app.group.state().await;
+        // A server that only believes that it leads must not report the cluster beside the one that does.
+        let status = match tokio::time::timeout(Duration::from_secs(2), app.state()).await {
+            Ok(Ok(state)) => app.status(state).await.ok(),
+            _ => None,
+        };
+        let (progress, servers) = (app.group.progress(), app.group.seats().len());
+        Self {
+            state,
+            status,
+            progress,
+            servers,
+            decisions: app.leading.decision_times(),
+            history_bytes: app.monitoring.history.size(),
+        }
+    }
+
+    /// Writes them as OpenMetrics. That takes long for a large fleet.
+    pub(crate) fn write(self, out: &mut impl fmt::Write) -> fmt::Result {
+        let cluster = self.state.spec.as_ref().map(|spec| spec.cluster.clone());
+        write(out, cluster.as_ref().map(Name::as_str), move |out| self.expose(out))
+    }
+
+    fn expose(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        let [term, stored, applied] = self.progress.map(|number| number as f64);
+        out.gauge("icefield_build_info", "The version of this server.")?
+            .add(&[("version", env!("CARGO_PKG_VERSION"))], 1)?;
+        out.process(own_process())?;
+        out.gauge("icefield_raft_leader", "1 if this server leads.")?.add(&[], u8::from(self.status.is_some()))?;
+        out.gauge("icefield_raft_term", "The term, which rises with each election.")?.add(&[], term)?;
+        out.gauge("icefield_raft_servers", "The servers of the group.")?.add(&[], self.servers as f64)?;
+        out.gauge("icefield_raft_last_index", "The index of the last log entry that this server has.")?
+            .add(&[], stored)?;
+        out.counter("icefield_raft_applied_entries", "The log entries that this server has applied.")?
+            .add(&[], applied)?;
+        out.histogram(
+            "icefield_decision_seconds",
+            "The time for placement and the next steps of rollouts.",
+            &self.decisions,
+        )?;
+        out.gauge("icefield_cache_packages", "The packages that the servers keep.")?
+            .add(&[], self.state.packages().len() as f64)?;
+        out.gauge("icefield_history_bytes", "The size of this server's history.")?
+            .add(&[], self.history_bytes as f64)?;
+        let Some((status, spec)) = self.status.as_ref().zip(self.state.spec.as_ref()) else { return Ok(()) };
+        let secrets: Vec<_> =
+            self.state.secrets.records.keys().map(|id| (id.namespace.clone(), id.name.clone())).collect();
+        expose_cluster(out, status)?;
+        expose_kubernetes(out, spec, status, &secrets)
+    }
+}
+
+/// Returns the metrics of a node as OpenMetrics. The text is written here, so that a node can speak only for its own replicas.
+pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, Failure> {
+    let mut counters: NodeCounters = AgentClient::of(app, state, node)?.json("/v1/counters", PATIENCE, 8 << 20).await?;
+    counters.replicas.retain(|own| state.placed.get(&own.replica).is_some_and(|assignment| assignment.node == *node));
+    counters.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
+    counters.replicas.dedup_by(|one, other| one.replica == other.replica);
+    let (cluster, node) = (state.spec.as_ref().map(|spec| spec.cluster.clone()), node.clone());
+    blocking(move || {
+        let mut text = String::new();
+        // Writing to a string does not fail.
+        let _ =
+            write(&mut text, cluster.as_ref().map(Name::as_str), move |out| expose_node(out, node.as_str(), &counters));
+        text.into()
+    })
+    .await
+}
+
+/// Returns the own metrics of a replica, as it serves them.
+pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaId) -> Result<Bytes, Failure> {
+    let ReplicaId { service, index } = replica;
+    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
+    let endpoint = declared.and_then(|service| service.metrics.as_ref());
+    let endpoint =
+        endpoint.ok_or_else(|| Failure::not_found(format!("there is no service {service} that declares metrics")))?;
+    let placed =
+        state.placed.get(replica).ok_or_else(|| Failure::not_found(format!("replica {replica} is on no node")))?;
+    let path = format!(
+        "/v1/replicas/{}/{index}/metrics?port={}&path={}",
+        service.file_name(),
+        endpoint.port,
+        percent_encode(&endpoint.path)
+    );
+    AgentClient::of(app, state, &placed.node)?.bytes(&path, PATIENCE, TextReader::BYTES_OF_REPLICA).await
+}

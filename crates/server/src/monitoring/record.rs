@@ -1,0 +1,90 @@
+//! The leader's steps: it ends each one, stores its rows, and judges the objectives.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use icefield_metrics::history::{Interval, Points};
+use icefield_metrics::recorder::{Frame, Subject, step_seconds};
+use icefield_raft::blocking;
+use icefield_spec::{ServiceName, Spec, Telemetry};
+
+use super::alerts::Alerts;
+use super::{Latest, lock, now};
+use crate::http::App;
+
+/// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
+const SETTLING: u32 = 3;
+/// The seconds over which the live view shows the share of failed requests.
+const RECENT: u32 = 120;
+
+/// Records during one term.
+pub(super) async fn run(app: &Arc<App>) {
+    let (mut alerts, mut values) = (Alerts::default(), 0);
+    let began = now(app);
+    let mut start = began;
+    loop {
+        let state = app.group.state().await;
+        let every = state.spec.as_ref().map_or_else(|| Telemetry::default().every, |spec| spec.telemetry().every);
+        let step = step_seconds(every, values);
+        app.monitoring.step.store(step, Ordering::Relaxed);
+        drop(state);
+        // Each second is looked at, so that a shorter step begins at once.
+        tokio::time::sleep(Duration::from_millis(1_001 - app.clock.now().millis() % 1_000)).await;
+        let end = now(app) / step * step;
+        if end <= start || end < began + SETTLING {
+            continue;
+        }
+        // Nothing is known about a time in which this server did not run.
+        let from = start.max(end.saturating_sub(2 * step));
+        start = end;
+        if let Some(recorded) = record(app, (from, end - from), &mut alerts).await {
+            values = recorded;
+        }
+    }
+}
+
+/// Ends a step. Returns the number of its values.
+async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<usize> {
+    let recorder = std::mem::take(&mut *app.monitoring.recorder());
+    // A leader that is cut off hears of no node, and must not record that as an outage.
+    let state = app.state().await.ok()?;
+    let spec = Arc::clone(state.spec.as_ref()?);
+    let status = app.status(state).await.ok()?;
+    let (declared, before) = (Arc::clone(&spec), app.monitoring.latest());
+    let (mut frame, requests) = blocking(move || {
+        let frame = recorder.close(time, &declared, &status);
+        let requests = recent_requests(&declared, &frame.rows, &before, time.1);
+        (frame, requests)
+    })
+    .await
+    .ok()?;
+    alerts.store_in(&mut frame.rows);
+    let values = frame.values();
+    let Frame { rows, loads, problems } = frame;
+    if app.group.full().is_none() {
+        app.monitoring.history.with(move |history| history.record(time, rows)).await;
+    }
+    let alerts = alerts.judge(app, spec).await;
+    *lock(&app.monitoring.latest) = Arc::new(Latest { loads, problems, requests, alerts });
+    Some(values)
+}
+
+/// Returns the requests and the errors of each service in each recent step, the newest first.
+fn recent_requests(
+    spec: &Spec,
+    rows: &BTreeMap<String, Points>,
+    before: &Latest,
+    seconds: u32,
+) -> BTreeMap<ServiceName, Vec<[f32; 2]>> {
+    let with_metrics = spec.services.iter().filter(|(_, service)| service.metrics.is_some());
+    let counts = with_metrics.map(|(name, _)| {
+        let row = rows.get(&Subject::Service(name).key());
+        let new = ["requests_total", "errors_total"]
+            .map(|column| row.and_then(|row| row.over_last(column, 1)).unwrap_or(0.0) as f32);
+        let old = before.requests.get(name).into_iter().flatten().copied();
+        (name.clone(), [new].into_iter().chain(old).take(RECENT.div_ceil(seconds.max(1)) as usize).collect())
+    });
+    counts.collect()
+}

@@ -1,0 +1,73 @@
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use icefield_api::ErrorCode;
+use icefield_metrics::history::{History, HistoryError};
+use icefield_raft::blocking;
+use tokio::sync::Semaphore;
+
+use super::lock;
+use crate::http::Failure;
+
+/// The history in a server's folder. It is opened when it is needed, and opened again after a failure. A damaged one is removed,
+/// and so comes back from the other servers.
+pub(crate) struct HistoryStore {
+    path: PathBuf,
+    open: Arc<Mutex<Option<Arc<History>>>>,
+    /// Limits the threads that read for clients.
+    readers: Semaphore,
+}
+
+impl HistoryStore {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path, open: Arc::default(), readers: Semaphore::new(4) }
+    }
+
+    /// Uses the history for a client.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let _turn = self.readers.acquire().await;
+        let failure = || Failure::new(ErrorCode::Unavailable, "this server cannot read its history; its log says why");
+        self.with(work).await.ok_or_else(failure)
+    }
+
+    /// Uses the history on a thread that may block. Returns `None` if that fails, and logs why.
+    pub(super) async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
+    ) -> Option<T> {
+        let (open, path) = (Arc::clone(&self.open), self.path.clone());
+        let worked = blocking(move || {
+            let history = match &mut *lock(&open) {
+                Some(history) => Arc::clone(history),
+                closed => Arc::clone(closed.insert(Arc::new(History::open(&path)?))),
+            };
+            work(&history)
+        });
+        let is_damaged = match worked.await {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(error)) => {
+                tracing::warn!("{error}");
+                error.is_damage()
+            }
+            // The database trusts its pages, and panics over those that a disk has changed.
+            Err(_) => true,
+        };
+        let (open, path) = (Arc::clone(&self.open), self.path.clone());
+        let closed = blocking(move || {
+            let mut open = lock(&open);
+            if is_damaged && std::fs::remove_file(&path).is_ok() {
+                tracing::warn!(path = %path.display(), "the history was damaged, and is copied anew from the other servers");
+            }
+            *open = None;
+        });
+        closed.await.ok().and(None)
+    }
+
+    /// Returns the size of the file, in bytes.
+    pub(super) fn size(&self) -> u64 {
+        std::fs::metadata(&self.path).map_or(0, |file| file.len())
+    }
+}

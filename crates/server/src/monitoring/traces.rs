@@ -1,0 +1,218 @@
+//! The traces of applies: a span for the apply, one for the rollout of each service, and one for the start of each replica, whose
+//! process gets it as `TRACEPARENT`. They are only in the leader's memory, so an election ends them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use icefield_api::{PlanReport, ReplicaState, RolloutState, ServiceStatus, TraceParent};
+use icefield_cluster::{State, view};
+use icefield_metrics::otlp::{FinishedSpan, encode_spans};
+use icefield_placement::ReplicaId;
+use icefield_spec::{HttpEndpoint, Millis, Name, Revision, ServiceName, Spec, Timestamp};
+use tokio::time::Instant;
+
+use super::lock;
+use super::outside::collector_url;
+use crate::http::App;
+
+/// The most traces at a time, and the most replicas of a node that get a span with one plan.
+const TRACES: usize = 32;
+const SPANS_OF_NODE: usize = 64;
+/// The longest time that a rollout is followed.
+const LONGEST: Millis = Millis::new(30 * 60_000);
+
+/// The traces that are under way.
+#[derive(Default)]
+pub(crate) struct Traces(Mutex<Vec<Weak<Trace>>>);
+
+/// The trace of one apply. It ends when this value is dropped.
+pub(crate) struct Trace {
+    root: TraceParent,
+    parent: Option<u64>,
+    began: Timestamp,
+    collector: HttpEndpoint,
+    /// The services that the apply changes.
+    services: BTreeSet<ServiceName>,
+    /// The revisions that their replicas had before.
+    before: BTreeMap<ReplicaId, Revision>,
+}
+
+impl Traces {
+    /// Begins the trace of an apply of `spec`, if that declares a collector. Nodes get their plans as soon as the apply is agreed on,
+    /// so this comes before.
+    pub(crate) fn begin(
+        &self,
+        (state, spec): (&State, &Spec),
+        plan: &PlanReport,
+        parent: Option<TraceParent>,
+        began: Timestamp,
+    ) -> Option<Arc<Trace>> {
+        let collector = spec.telemetry.as_ref()?.export.clone()?;
+        let changed =
+            plan.changes.iter().filter(|change| change.kind == "service").filter_map(|change| change.name.parse().ok());
+        let services: BTreeSet<ServiceName> = changed.filter(|name| spec.services.contains_key(name)).collect();
+        let before = services.iter().flat_map(|name| {
+            state
+                .placed
+                .placement()
+                .service(name.as_str())
+                .map(|(index, placed)| (ReplicaId::new(name.clone(), index), placed.revision))
+        });
+        let before = before.collect();
+        let mut random = <rand::rngs::SmallRng as rand::SeedableRng>::from_entropy();
+        let (trace, span): (u128, u64) = rand::Rng::r#gen(&mut random);
+        let root = TraceParent { trace: parent.map_or(trace | 1, |parent| parent.trace), span: span | 1 };
+        let trace =
+            Arc::new(Trace { root, parent: parent.map(|parent| parent.span), began, collector, services, before });
+        let mut all = lock(&self.0);
+        all.retain(|other| other.strong_count() > 0);
+        (all.len() < TRACES).then(|| all.push(Arc::downgrade(&trace)))?;
+        Some(trace)
+    }
+
+    /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's plan, if it has replicas that are traced.
+    pub(crate) fn of_node(&self, state: &State, node: &Name) -> Option<String> {
+        let traces: Vec<Arc<Trace>> = lock(&self.0).iter().rev().filter_map(Weak::upgrade).collect();
+        traces.first()?;
+        let spans = state.placed.on_node(node.as_str()).filter_map(|(replica, placed)| {
+            let trace = traces.iter().find(|trace| trace.services.contains(&replica.service))?;
+            let is_new = trace.before.get(replica) != Some(&placed.revision)
+                && state.services.get(&replica.service)?.target == placed.revision;
+            is_new.then(|| format!("{replica}={}", trace.span_of(replica)))
+        });
+        Some(spans.take(SPANS_OF_NODE).collect::<Vec<_>>().join(",")).filter(|header| !header.is_empty())
+    }
+}
+
+/// The progress of one service's rollout.
+struct Followed {
+    revision: Revision,
+    /// The time when each new replica was placed; `None` once its span has ended.
+    replicas: BTreeMap<ReplicaId, Option<Timestamp>>,
+}
+
+impl Trace {
+    /// Goes on with the trace of an apply that is in force. Returns the trace's id.
+    pub(crate) fn start(self: Arc<Self>, app: &Arc<App>, revision: Revision, by: Option<String>) -> String {
+        let attributes =
+            [("icefield.revision", revision.short().to_string())].into_iter().chain(by.map(|by| ("enduser.id", by)));
+        let id = format!("{:032x}", self.root.trace);
+        tokio::spawn(self.follow(Arc::clone(app), attributes.collect()));
+        id
+    }
+
+    fn span_of(&self, subject: &impl Hash) -> TraceParent {
+        TraceParent {
+            span: BuildHasherDefault::<DefaultHasher>::default().hash_one((self.root.span, subject)) | 1,
+            ..self.root
+        }
+    }
+
+    /// Follows the rollouts of an apply that is in force, and sends the spans. `attributes` are those of the apply's own span.
+    async fn follow(self: Arc<Self>, app: Arc<App>, attributes: Vec<(&'static str, String)>) {
+        let mut open: BTreeMap<ServiceName, Option<Followed>> =
+            self.services.iter().map(|name| (name.clone(), None)).collect();
+        let (mut spans, mut error, mut sent) = (Vec::new(), None, Instant::now());
+        while !open.is_empty() && !*app.ends.borrow() {
+            let (start, names) = (Instant::now(), open.keys().cloned().collect::<Vec<_>>());
+            let looked =
+                app.look(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
+            let Ok(Some(services)) = looked.await else {
+                error = Some("another server leads now, and goes on without this trace".into());
+                break;
+            };
+            let now = app.clock.now();
+            let mut before = std::mem::take(&mut open);
+            for service in services {
+                let followed = before.remove(&service.name).flatten();
+                let mut followed =
+                    followed.unwrap_or(Followed { revision: service.revision, replicas: BTreeMap::new() });
+                match self.advance(&service, &mut followed, now, &mut spans) {
+                    Some(outcome) => error = error.or(outcome.err()),
+                    None => drop(open.insert(service.name, Some(followed))),
+                }
+            }
+            let pause = (start.elapsed() * 20).max(Duration::from_millis(50));
+            if sent.elapsed() > Duration::from_secs(2) {
+                self.send(&app, std::mem::take(&mut spans)).await;
+                sent = Instant::now();
+            }
+            tokio::time::sleep(if open.is_empty() { Duration::ZERO } else { pause }).await;
+        }
+        let time = (self.began, app.clock.now());
+        spans.push(FinishedSpan { id: self.root, parent: self.parent, name: "apply".into(), time, attributes, error });
+        self.send(&app, spans).await;
+    }
+
+    /// Adds the spans that have ended. Returns the outcome of the rollout, if it has one.
+    fn advance(
+        &self,
+        service: &ServiceStatus,
+        followed: &mut Followed,
+        now: Timestamp,
+        spans: &mut Vec<FinishedSpan>,
+    ) -> Option<Result<(), String>> {
+        let outcome = match service.rollout.as_ref().map(|rollout| (rollout.state, &rollout.message)) {
+            Some((RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack, message)) => {
+                Some(Err(message.clone()))
+            }
+            _ if service.revision != followed.revision => Some(Err("another revision has replaced it".into())),
+            _ if now > self.began + LONGEST => Some(Err(format!("it is not done after {LONGEST}"))),
+            Some((RolloutState::Progressing, _)) => None,
+            _ => (service.healthy >= service.desired).then_some(Ok(())),
+        };
+        let own = self.span_of(&service.name);
+        for replica in &service.replicas {
+            let id = ReplicaId::new(service.name.clone(), replica.index);
+            let is_new =
+                replica.revision == Some(followed.revision) && self.before.get(&id) != Some(&followed.revision);
+            if is_new && replica.node.is_some() {
+                followed.replicas.entry(id.clone()).or_insert(Some(now));
+            }
+            let is_healthy = is_new && replica.state == ReplicaState::Healthy;
+            if let Some(start) =
+                followed.replicas.get_mut(&id).filter(|_| is_healthy || outcome.is_some()).and_then(Option::take)
+            {
+                let attributes =
+                    vec![("host.name", replica.node.as_ref().map(ToString::to_string).unwrap_or_default())];
+                let error = (!is_healthy)
+                    .then(|| replica.message.clone().unwrap_or_else(|| "it has not become healthy".into()));
+                let (span, name) = (self.span_of(&id), format!("start {id}"));
+                spans.push(FinishedSpan {
+                    id: span,
+                    parent: Some(own.span),
+                    name,
+                    time: (start, now),
+                    attributes,
+                    error,
+                });
+            }
+        }
+        let error = outcome.clone()?.err();
+        let (name, attributes) =
+            (format!("rollout {}", service.name), vec![("icefield.revision", followed.revision.short().to_string())]);
+        spans.push(FinishedSpan {
+            id: own,
+            parent: Some(self.root.span),
+            name,
+            time: (self.began, now),
+            attributes,
+            error,
+        });
+        outcome
+    }
+
+    async fn send(&self, app: &App, spans: Vec<FinishedSpan>) {
+        let resource = [("service.name", "icefield-server"), ("service.instance.id", app.group.name())];
+        for spans in spans.chunks(500) {
+            let url = collector_url(&self.collector, "traces");
+            if let Err(error) =
+                app.monitoring.outside.post(app, &self.collector, &url, encode_spans(&resource, spans)).await
+            {
+                return tracing::warn!(%error, "spans do not reach the collector");
+            }
+        }
+    }
+}

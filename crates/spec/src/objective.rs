@@ -1,0 +1,116 @@
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Millis, Name};
+
+/// The place where each replica of a service serves its own metrics, in the text format of Prometheus or as OpenMetrics.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MetricsEndpoint {
+    /// The path, starting with `/`.
+    pub path: String,
+    /// The name of one of the service's ports.
+    pub port: Name,
+    /// The histogram with the durations of requests in seconds; by default those of [`Self::REQUEST_METRICS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_metric: Option<String>,
+}
+
+impl MetricsEndpoint {
+    /// The usual names of the histogram of requests: that of the Prometheus libraries, and that of OpenTelemetry.
+    pub const REQUEST_METRICS: [&str; 2] = ["http_request_duration_seconds", "http_server_request_duration_seconds"];
+    /// The labels that may have the HTTP status of requests. A status from 500 to 599 is an error.
+    pub const STATUS_LABELS: [&str; 4] = ["code", "status", "status_code", "http_response_status_code"];
+
+    /// Returns the names that the histogram of requests may have.
+    pub fn request_metrics(&self) -> Vec<&str> {
+        self.request_metric.as_deref().map_or_else(|| Self::REQUEST_METRICS.into(), |name| vec![name])
+    }
+}
+
+/// A service level objective (SLO): the share of a service's work that must be good.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Objective {
+    /// The share that must be good, in percent.
+    pub objective: Percent,
+    /// The longest time that a good request takes. Without it, only errors and outages are bad.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latency: Option<Millis>,
+    /// The time over which the share is taken.
+    pub window: Millis,
+}
+
+impl Objective {
+    /// The shortest window.
+    pub const MIN_WINDOW: Millis = Millis::new(3_600_000);
+    /// The longest window, and the default. It is the length of the cluster's history.
+    pub const MAX_WINDOW: Millis = Millis::new(30 * 24 * 3_600_000);
+    /// The most objectives of one service.
+    pub const PER_SERVICE: usize = 8;
+    /// The most objectives of one namespace.
+    pub const PER_NAMESPACE: usize = 100;
+    /// The most objectives of all namespaces together, and of the services without one.
+    pub const MOST: usize = 1_000;
+
+    /// Returns the error budget: the share that may be bad, from 0 to 1.
+    pub fn budget(&self) -> f64 {
+        f64::from(Percent::WHOLE - self.objective.0) / f64::from(Percent::WHOLE)
+    }
+}
+
+/// A share above 0 and below 100 percent, exact to four decimals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// Starlark turns on `arbitrary_precision` of `serde_json`. With it, an `f64` cannot be read inside of a tagged enum, such as a
+// command in the log.
+#[serde(try_from = "serde_json::Number", into = "f64")]
+#[schemars(with = "f64")]
+pub struct Percent(u32);
+
+impl Percent {
+    const WHOLE: u32 = 1_000_000;
+
+    /// Returns the share as a number from 0 to 1.
+    pub fn fraction(self) -> f64 {
+        f64::from(self.0) / f64::from(Self::WHOLE)
+    }
+}
+
+/// A number that is no [`Percent`].
+#[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
+#[error("{0} is not a percentage above 0 and below 100")]
+pub struct InvalidPercent(f64);
+
+impl TryFrom<f64> for Percent {
+    type Error = InvalidPercent;
+
+    fn try_from(percent: f64) -> Result<Self, InvalidPercent> {
+        let parts = (percent * 10_000.0).round();
+        match (1.0..f64::from(Self::WHOLE)).contains(&parts) {
+            true => Ok(Self(parts as u32)),
+            false => Err(InvalidPercent(percent)),
+        }
+    }
+}
+
+impl TryFrom<serde_json::Number> for Percent {
+    type Error = InvalidPercent;
+
+    fn try_from(percent: serde_json::Number) -> Result<Self, InvalidPercent> {
+        percent.as_f64().unwrap_or(f64::NAN).try_into()
+    }
+}
+
+impl From<Percent> for f64 {
+    fn from(percent: Percent) -> Self {
+        Self::from(percent.0) / 10_000.0
+    }
+}
+
+impl fmt::Display for Percent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}%", f64::from(*self))
+    }
+}

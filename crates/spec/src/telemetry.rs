@@ -1,0 +1,101 @@
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{HttpEndpoint, Millis, Name};
+
+/// The settings for metrics, traces and alerts, and the login of the dashboard. Its secrets are those without a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Telemetry {
+    /// The shortest time between two measurements. A large fleet is measured less often.
+    pub every: Millis,
+    /// The OpenTelemetry collector that gets metrics and traces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub export: Option<HttpEndpoint>,
+    /// The Prometheus that charts are read from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prometheus: Option<HttpEndpoint>,
+    /// The receivers of alerts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub alerts: Vec<AlertReceiver>,
+    /// The provider by which people log in to the dashboard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login: Option<OpenIdProvider>,
+}
+
+impl Default for Telemetry {
+    fn default() -> Self {
+        Self { every: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), login: None }
+    }
+}
+
+impl Telemetry {
+    /// Returns the names of all secrets that it uses.
+    pub fn secrets(&self) -> BTreeSet<&Name> {
+        let mut endpoints: Vec<&HttpEndpoint> = self.export.iter().chain(&self.prometheus).collect();
+        let mut secrets: BTreeSet<&Name> = self.login.iter().filter_map(|login| login.secret.as_ref()).collect();
+        for receiver in &self.alerts {
+            match receiver {
+                AlertReceiver::Webhook { endpoint } => endpoints.push(endpoint),
+                AlertReceiver::Email(email) => secrets.extend(&email.login),
+                AlertReceiver::Command { .. } => {}
+            }
+        }
+        secrets.extend(endpoints.into_iter().flat_map(|endpoint| endpoint.secret_headers.values()));
+        secrets
+    }
+}
+
+/// A destination of alerts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
+pub enum AlertReceiver {
+    /// An HTTP server that gets each alert as JSON.
+    Webhook {
+        /// Its URL and the headers of each request.
+        endpoint: HttpEndpoint,
+    },
+    /// Mailboxes.
+    Email(EmailReceiver),
+    /// A program on the leading server that reads each alert as JSON.
+    Command {
+        /// The name of a program in the server's folder for alerts, and its arguments.
+        command: Vec<String>,
+    },
+}
+
+/// Mailboxes that get alerts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EmailReceiver {
+    /// The addresses of the recipients.
+    pub to: Vec<String>,
+    /// The address of the sender.
+    pub sender: String,
+    /// The mail server: `smtps://HOST`, `smtp://HOST:587?tls=required`, or `smtp://HOST` without TLS.
+    pub server: String,
+    /// The secret with `USER:PASSWORD` for the mail server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login: Option<Name>,
+}
+
+/// A provider of OpenID Connect. Nobody becomes an admin by it, because whoever may change the fleet's file could then do so.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OpenIdProvider {
+    /// The provider's URL, as its tokens name it.
+    pub issuer: String,
+    /// The id under which the dashboard is registered there.
+    pub client: String,
+    /// The secret with the client's password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<Name>,
+    /// The people with the role viewer: `anna@example.org`, `*@example.org` or `group:ops`.
+    #[serde(default)]
+    pub viewers: Vec<String>,
+    /// The people with the role deployer for all namespaces, in the same forms.
+    #[serde(default)]
+    pub deployers: Vec<String>,
+}

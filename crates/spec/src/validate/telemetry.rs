@@ -1,0 +1,178 @@
+use std::collections::BTreeMap;
+
+use super::Check;
+use crate::{AlertReceiver, EmailReceiver, GIT_HOST_KEY, Millis, Name, Objective, OpenIdProvider, Service, Telemetry};
+
+/// The most receivers of alerts, and the most recipients of one e-mail.
+const MAX_RECEIVERS: usize = 16;
+/// The longest path, name of a metric, or address.
+const MAX_TEXT: usize = 256;
+
+impl Check<'_> {
+    /// Checks the metrics, the deadline and the objectives of a service.
+    pub(super) fn monitoring(&mut self, path: &str, service: &Service) {
+        if let Some(metrics) = &service.metrics {
+            let at = format!("{path}.metrics");
+            if !service.unit.ports.contains_key(&metrics.port) {
+                let help = self.suggestion(metrics.port.as_str(), service.unit.ports.keys().map(Name::as_str));
+                self.report(&at, format!("the service has no port {:?}", metrics.port.as_str())).help = help;
+            }
+            if !metrics.path.starts_with('/') || !is_word(&metrics.path) || metrics.path.contains(['?', '#']) {
+                self.report(&at, "the path of metrics starts with \"/\", has at most 256 bytes, and has neither white space nor a query");
+            }
+            let is_name = |name: &str| {
+                is_word(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
+            };
+            if !metrics.request_metric.as_deref().is_none_or(is_name) {
+                self.report(
+                    format!("{path}.request_metric"),
+                    "the name of a metric has at most 256 letters, digits and \"_\"",
+                );
+            }
+        }
+        let help = "declare where it serves them: metrics = http(\"/metrics\", port = \"http\")";
+        if service.deadline.is_some() && service.metrics.is_none() {
+            self.report(format!("{path}.deadline"), "a deadline is measured by the service's own metrics").help =
+                Some(help.into());
+        }
+        let at = format!("{path}.name");
+        let latencies = service.objectives.values().filter_map(|objective| objective.latency);
+        if latencies.chain(service.deadline).any(|limit| limit.get() == 0) {
+            self.report(&at, "no request can keep a deadline or a latency of 0s");
+        }
+        for (name, objective) in &service.objectives {
+            if objective.latency.is_some() && service.metrics.is_none() {
+                self.report(
+                    &at,
+                    format!("the latency of the objective {name} is measured by the service's own metrics"),
+                )
+                .help = Some(help.into());
+            }
+            if !(Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&objective.window) {
+                self.report(&at, format!("the window of the objective {name} is not within 1h to 30d"));
+            }
+        }
+        if service.objectives.len() > Objective::PER_SERVICE {
+            self.report(
+                &at,
+                format!("{} objectives; at most {} may be", service.objectives.len(), Objective::PER_SERVICE),
+            );
+        }
+    }
+
+    /// Limits the objectives. Those of the fleet have room of their own, and no namespace can take that of all others.
+    fn count_objectives(&mut self) {
+        let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+        for (name, service) in &self.spec.services {
+            *counts.entry(name.namespace()).or_default() += service.objectives.len();
+        }
+        let fleet = counts.remove(&None).unwrap_or(0);
+        let mut limits = vec![
+            ("the services without a namespace have".to_owned(), fleet, Objective::MOST),
+            ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MOST),
+        ];
+        let of_one = |(namespace, count): (Option<&str>, usize)| {
+            (format!("the namespace {} has", namespace.unwrap_or_default()), count, Objective::PER_NAMESPACE)
+        };
+        limits.extend(counts.into_iter().map(of_one));
+        for (owner, count, most) in limits.into_iter().filter(|(_, count, most)| count > most) {
+            self.report("services", format!("{owner} {count} objectives; at most {most} may be"));
+        }
+    }
+
+    /// Refuses a spec that would hand the host key of the git endpoints to a program or to another server.
+    fn reserved_secret(&mut self) {
+        let spec = self.spec;
+        let services =
+            spec.services.values().filter(|service| service.namespace.is_none()).map(|service| &service.unit);
+        let units = services.chain(spec.jobs.values().filter(|job| job.namespace.is_none()).map(|job| &job.unit));
+        let sinks =
+            spec.log_sinks.values().filter(|sink| sink.namespace.is_none()).flat_map(|sink| sink.secret_names());
+        let own = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets()).cloned();
+        if units.flat_map(|unit| unit.secret_names()).chain(sinks).chain(own).any(|name| name == GIT_HOST_KEY) {
+            self.report("cluster", format!("the secret {GIT_HOST_KEY} belongs to the servers, and cannot be used"));
+        }
+    }
+
+    /// Checks the settings of the whole cluster.
+    pub(super) fn telemetry(&mut self) {
+        self.count_objectives();
+        self.reserved_secret();
+        let Some(Telemetry { every, export, prometheus, alerts, login }) = self.spec.telemetry.as_deref() else {
+            return;
+        };
+        if !(Millis::new(1_000)..=Millis::new(300_000)).contains(every) {
+            self.report("telemetry.every", format!("{every} is not within 1s to 5m"));
+        }
+        export.iter().for_each(|endpoint| self.endpoint("telemetry.export", endpoint));
+        prometheus.iter().for_each(|endpoint| self.endpoint("telemetry.prometheus", endpoint));
+        if alerts.len() > MAX_RECEIVERS {
+            self.report("telemetry.alerts", format!("{} receivers; at most {MAX_RECEIVERS} may be", alerts.len()));
+        }
+        for receiver in alerts {
+            match receiver {
+                AlertReceiver::Webhook { endpoint } => self.endpoint("telemetry.alerts", endpoint),
+                AlertReceiver::Email(email) => self.email(email),
+                AlertReceiver::Command { command } => {
+                    if !command
+                        .first()
+                        .is_some_and(|name| is_word(name) && !name.contains('/') && !name.starts_with('.'))
+                    {
+                        self.report("telemetry.alerts", "the program of an alert is named without a folder").help =
+                            Some("put it into /etc/icefield/alerts on each server".into());
+                    }
+                }
+            }
+        }
+        login.iter().for_each(|login| self.login(login));
+    }
+
+    fn email(&mut self, EmailReceiver { to, sender, server, .. }: &EmailReceiver) {
+        let at = "telemetry.alerts";
+        for address in to.iter().chain([sender]) {
+            if !is_word(address)
+                || !address.split_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty())
+            {
+                self.report(at, format!("{address:?} is not an e-mail address"));
+            }
+        }
+        if !(1..=MAX_RECEIVERS).contains(&to.len()) {
+            self.report(at, format!("an e-mail has 1 to {MAX_RECEIVERS} recipients"));
+        }
+        // The message does not repeat the URL, because that may contain a password.
+        if !is_word(server)
+            || server.contains('@')
+            || !["smtp://", "smtps://"].iter().any(|start| server.starts_with(start))
+        {
+            self.report(at, "a mail server is a URL without a user, like \"smtps://mail.example.org\"").help =
+                Some("give the user and the password as login = secret(\"…\")".into());
+        }
+    }
+
+    fn login(&mut self, OpenIdProvider { issuer, client, viewers, deployers, .. }: &OpenIdProvider) {
+        let at = "telemetry.login";
+        if !is_word(issuer) || issuer.contains(['?', '#', '@']) || !OpenIdProvider::is_protected(issuer) {
+            self.report(at, format!("{issuer:?} is not a URL like \"https://login.example.org\""));
+        }
+        if !is_word(client) {
+            self.report(at, format!("{client:?} is not the id of a client"));
+        }
+        for people in
+            viewers.iter().chain(deployers).filter(|people| !people.contains('@') && !people.starts_with("group:"))
+        {
+            self.report(at, format!("{people:?} is none of \"anna@example.org\", \"*@example.org\" and \"group:ops\""));
+        }
+    }
+}
+
+impl OpenIdProvider {
+    /// Returns true if nobody on the network can pose as the server at `url`.
+    pub fn is_protected(url: &str) -> bool {
+        let port = url.strip_prefix("http://127.0.0.1:").and_then(|rest| rest.split('/').next());
+        url.starts_with("https://") || port.is_some_and(|port| port.parse::<u16>().is_ok())
+    }
+}
+
+fn is_word(text: &str) -> bool {
+    (1..=MAX_TEXT).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
