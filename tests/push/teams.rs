@@ -113,7 +113,7 @@ fn a_push_whose_endpoint_dies_is_taken_back_with_bwrap() {
     let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
     let good = anna.commit(&[("icefield.star", &declaring("good"))]);
     anna.push("shop", "main");
-    let slow = declaring("slow").replace("cpu =", "update = rolling(healthy_for = \"5m\"), cpu =");
+    let slow = declaring("slow").replace("\"0s\"", "\"5m\"");
     anna.commit(&[("icefield.star", &slow)]);
     let mut push = anna.command(&["push", "-q", &anna.url("shop"), "main"]).spawn().unwrap();
     let runs = |cluster: &SecureCluster, version: &str| {

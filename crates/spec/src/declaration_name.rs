@@ -33,7 +33,7 @@ impl DeclarationName {
     /// Returns the namespace of its services: `shop` for production, `shop-staging` for the branch `staging`.
     ///
     /// # Errors
-    /// That name would be too long.
+    /// Fails if that name would be too long.
     pub fn namespace(&self) -> Result<Name, InvalidName> {
         match &self.branch {
             None => Ok(self.team().clone()),

@@ -30,7 +30,6 @@ use std::io::{self, Write};
 use minijinja::{Environment, UndefinedBehavior};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::nesting::check_nesting;
 pub use self::reference::{Reference, references};
 use self::values::values;
 use crate::{Name, ReplicaContext, ReplicaIndex, ServiceRef, Unit};

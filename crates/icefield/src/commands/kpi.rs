@@ -6,7 +6,7 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
-/// Shows how well services do, and how much is left of their error budgets
+/// Shows how well services do, and their error budgets
 ///
 /// A service is available while it has a healthy replica. Requests are counted for services that declare their metrics. START is the
 /// time from a node's order to a healthy replica, and JITTER that of the network between its nodes and others.

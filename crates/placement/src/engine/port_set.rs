@@ -37,7 +37,12 @@ impl PortSet {
 
     /// Returns the replica whose port clashes with `claim`, if any.
     pub(crate) fn owner(&self, claim: PortClaim) -> Option<ReplicaKey> {
-        self.of_number(claim.number).iter().find(|(used, _)| used.clashes(claim)).map(|(_, owner)| *owner)
+        self.owners(claim).next()
+    }
+
+    /// Returns all replicas whose ports clash with `claim`. One may have the port for TCP, and another one for UDP.
+    pub(crate) fn owners(&self, claim: PortClaim) -> impl Iterator<Item = ReplicaKey> {
+        self.of_number(claim.number).iter().filter(move |(used, _)| used.clashes(claim)).map(|(_, owner)| *owner)
     }
 
     /// Returns the number of dynamic ports that are left once the ports `besides` are taken too.

@@ -27,9 +27,12 @@ pub(super) fn compile(fixed: &[PortClaim]) -> impl Iterator<Item = FixedPort> {
 }
 
 impl FixedPort {
-    /// Returns the name of the replica that has the port, if any.
+    /// Returns the names of the replicas that have the port, if any: `a/0`, or `a/0 and b/0`.
     fn owner(&self, state: &State, node: NodeId) -> Option<String> {
-        state.ports(node).owner(self.port).map(|owner| state.world.replica_id(owner).to_string())
+        let owners = state.ports(node).owners(self.port);
+        let mut names: Vec<String> = owners.map(|owner| state.world.replica_id(owner).to_string()).collect();
+        names.dedup();
+        (!names.is_empty()).then(|| names.join(" and "))
     }
 }
 
@@ -69,7 +72,7 @@ impl Hard for FixedPort {
         // If other rules are broken too, the replica's other fixed ports may also have to become dynamic.
         let more = if excluded.only_rule { 0 } else { self.others.len() };
         let can_be_dynamic = ports.free_besides(&self.others) as usize > excluded.group.dynamic as usize + more;
-        let own = ports.owner(port).is_some_and(|owner| owner.service == excluded.group.service);
+        let own = ports.owners(port).all(|owner| owner.service == excluded.group.service);
         let free = format!("free port {port} on {node} (used by {owner})");
         match (own, can_be_dynamic) {
             (true, true) => {

@@ -36,11 +36,11 @@ use crate::folders::remove_tree;
 /// The network of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
-    /// None at all.
+    /// No network.
     None,
     /// Other machines, by `slirp4netns`. Neither this machine's loopback addresses nor a cloud's metadata service are reached.
     Outside,
-    /// That of this machine.
+    /// This machine's own network.
     Host,
 }
 

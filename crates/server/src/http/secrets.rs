@@ -151,7 +151,7 @@ pub(super) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_s
             let message = format!(
                 "telemetry() names the secret \"{name}\", which is not there; `icefield secret set {name}` makes it"
             );
-            Err(Failure::new(ErrorCode::Conflict, message))
+            Err(Failure::new(ErrorCode::UnknownSecret, message))
         }
     }
 }

@@ -22,8 +22,11 @@ async fn send(url: String, method: &str, body: Option<Vec<u8>>) -> (u16, String)
     if let Some(body) = body {
         request = request.body(body);
     }
-    let answer = request.send().await.unwrap();
-    (answer.status().as_u16(), answer.text().await.unwrap())
+    let answer = request.timeout(Duration::from_secs(120)).send().await.unwrap();
+    let status = answer.status().as_u16();
+    // A stream of events has no end.
+    let is_stream = answer.headers().get("content-type").is_some_and(|kind| kind == "text/event-stream");
+    (status, if is_stream { String::new() } else { answer.text().await.unwrap() })
 }
 
 #[test]

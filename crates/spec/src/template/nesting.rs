@@ -15,7 +15,7 @@ const MAX_BRANCHES: usize = 200;
 ///
 /// # Errors
 /// Returns the line at fault.
-pub(crate) fn check_nesting(template: &str) -> Result<(), TemplateError> {
+pub(super) fn check_nesting(template: &str) -> Result<(), TemplateError> {
     let mut length = 0;
     let mut branches = 0;
     let tokens = tokenize(template, false, SyntaxConfig, WhitespaceConfig::default());

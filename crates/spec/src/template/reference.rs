@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 
+use super::nesting::check_nesting;
 use super::{NAME, RAW_ADVICE, TEXTS, TemplateError, convert_error, environment};
 use crate::{Name, ServiceName, ServiceRef};
 
@@ -39,8 +40,9 @@ const BUILT_IN: [&str; 4] = ["dict", "loop", "namespace", "range"];
 /// Returns everything that `template` refers to.
 ///
 /// # Errors
-/// Fails if the template is malformed, or refers to something that no replica has.
+/// Fails if the template is malformed or nested too deeply to be parsed, or refers to something that no replica has.
 pub fn references(template: &str) -> Result<Vec<Reference>, TemplateError> {
+    check_nesting(template)?;
     let environment = environment();
     let parsed = environment.template_from_named_str(NAME, template).map_err(|error| convert_error(&error, true))?;
     let mut names: Vec<String> = parsed.undeclared_variables(true).into_iter().collect();

@@ -1,4 +1,4 @@
-use super::nesting::MAX_TAG_TOKENS;
+use super::nesting::{MAX_TAG_TOKENS, check_nesting};
 use super::*;
 use crate::ReplicaIndex;
 
@@ -104,7 +104,7 @@ fn neither_endless_work_nor_endless_text_comes_of_it() {
 fn what_would_overflow_the_stack_is_refused_unread() {
     let long = 100_000;
     for link in ["+1", ".a", "|e", " and a", "[0]", "()", " is odd", " if 1 else a"] {
-        let error = check_nesting(&format!("\n{{{{ a{} }}}}", link.repeat(long))).unwrap_err();
+        let error = references(&format!("\n{{{{ a{} }}}}", link.repeat(long))).unwrap_err();
         assert!(error.to_string().starts_with("line 2: more than 2000 words"), "{error}");
     }
     let branches = format!("{{% if a %}}{}{{% endif %}}", "{% elif a %}".repeat(long));

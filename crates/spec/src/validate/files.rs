@@ -80,7 +80,7 @@ impl<'a> Check<'a> {
         unit: &'a Unit,
         discovery: &BTreeSet<String>,
     ) {
-        let references = match template::check_nesting(template).and_then(|()| template::references(template)) {
+        let references = match template::references(template) {
             Ok(references) => references,
             Err(error) => {
                 self.report(at, of_file(file, &error)).help.clone_from(&error.help);

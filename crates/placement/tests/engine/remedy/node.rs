@@ -10,10 +10,8 @@ use crate::fleet::{Fleet, name};
 /// Carries out the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
     match *words {
-        ["free", "port", _, "on", _, "(used", "by", owner] | ["take", owner, "off", _] => {
-            // The replica may be gone already, if it had two of the ports in question.
-            fleet.placement.remove(&owner.trim_end_matches(')').parse().unwrap());
-        }
+        ["free", "port", _, "on", _, "(used", "by", ref owners @ ..] => remove(fleet, owners),
+        ["take", owner, "off", _] => remove(fleet, &[owner]),
         ["remove", "the", "label", label, "from", node] => {
             fleet.host(node).labels.remove(label).unwrap();
         }
@@ -53,6 +51,13 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
         _ => return false,
     }
     true
+}
+
+/// Removes the replicas that `words` name, like `a/0 and b/1)`. One may be gone already, if it had two of the ports in question.
+pub(super) fn remove(fleet: &mut Fleet, words: &[&str]) {
+    for owner in words.iter().filter(|word| **word != "and") {
+        fleet.placement.remove(&owner.trim_end_matches(')').parse().unwrap());
+    }
 }
 
 fn grow(host: &mut Host, what: &str, change: impl FnOnce(u64) -> u64) {

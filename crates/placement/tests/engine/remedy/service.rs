@@ -63,8 +63,8 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             *ports.find(|own| **own == port).unwrap() = Port::Dynamic;
         }
         ["declare", "port", port, "only", "once", ref taken @ ..] => {
-            if let [.., owner] = taken {
-                fleet.placement.remove(&owner.trim_end_matches(')').parse().unwrap());
+            if let ["and", "free", "it", "on", _, "(used", "by", owners @ ..] = taken {
+                super::node::remove(fleet, owners);
             }
             let port = port_of(port);
             let claim = port.fixed_claim().unwrap();
