@@ -153,8 +153,8 @@ fn a_dev_cluster_follows_the_files_of_a_program_with_python() {
     assert_eq!(page(&cluster.status()).as_deref(), Some("buy milk\n"));
     environment.write("app/notes.txt", "buy tea\n");
     cluster.until("the new file is served", |status| page(status).as_deref() == Some("buy tea\n"));
-    environment.write("app/more.txt", "");
     let revision = cluster.status()["services"][0]["revision"].clone();
+    environment.write("app/more.txt", "");
     cluster.until("a new file makes a revision", |status| {
         all_healthy(status) && status["services"][0]["revision"] != revision
     });

@@ -17,7 +17,7 @@ use crate::output;
 use crate::render::count;
 use crate::source::Source;
 
-/// Writes the configuration of every node as files, or files for monitoring
+/// Writes files that configure the nodes, or the monitoring
 ///
 /// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
 /// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
