@@ -26,7 +26,7 @@ pub(crate) use self::sampler::send_samples;
 use self::volumes::VolumeUse;
 use crate::api::error_response;
 use crate::data::Home;
-use crate::usage::running;
+use crate::usage::{KnownRuns, running};
 
 /// The source of this node's metrics. The agent's loop tells it what only the loop knows.
 #[derive(Debug)]
@@ -36,11 +36,12 @@ pub(crate) struct Meter {
     facts: Mutex<Facts>,
     dns_queries: Arc<QueryCounts>,
     volumes: Arc<VolumeUse>,
+    runs: KnownRuns,
 }
 
 impl Meter {
     pub(crate) fn new(node: Name, home: Home, dns_queries: Arc<QueryCounts>) -> Self {
-        Self { node, home, facts: Mutex::default(), dns_queries, volumes: Arc::default() }
+        Self { node, home, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: KnownRuns::default() }
     }
 
     /// Locks the facts. The loop needs the lock, too, so nothing slow may be done with it.

@@ -17,7 +17,7 @@ use super::{Meter, round_trips};
 use crate::core::Incarnation;
 use crate::servers::Servers;
 use crate::time::since_1970;
-use crate::usage::{Measured, measure_running};
+use crate::usage::Measured;
 
 /// The time until the first sample, and until the next one if no server has answered.
 const FIRST: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
                 let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
                 Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
             });
-            (peer.as_deref().and_then(round_trips::measure), disk, measure_running(&own.home))
+            (peer.as_deref().and_then(round_trips::measure), disk, own.runs.measure(&own.home))
         });
         let Ok((path, disk, running)) = measuring.await else { return };
         (sample.disk, sample.path) = (disk, path.or(sample.path));

@@ -13,3 +13,4 @@ pub(crate) use sweep::{
     first_descendant, kill_descendants, kill_session, lineage, signal_alone, signal_descendants, signal_descendants_of,
     signal_group,
 };
+pub(crate) use table::read_kernel_file;

@@ -15,10 +15,17 @@ pub(super) struct Entry {
     pub(super) start: u64,
 }
 
+/// Reads a file of `/proc` or `/sys`. These have no size, so `fs::read` would find the end by many small reads.
+pub(crate) fn read_kernel_file(path: impl AsRef<std::path::Path>) -> io::Result<String> {
+    let mut bytes = Vec::with_capacity(4_096);
+    // `take` also keeps the library from asking for the file's size and position.
+    io::Read::read_to_end(&mut io::Read::take(std::fs::File::open(path)?, u64::MAX), &mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 impl Entry {
     pub(super) fn read(pid: u32) -> io::Result<Self> {
-        let bytes = std::fs::read(format!("/proc/{pid}/stat"))?;
-        Self::parse(&String::from_utf8_lossy(&bytes))
+        Self::parse(&read_kernel_file(format!("/proc/{pid}/stat"))?)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat is not as expected")))
     }
 

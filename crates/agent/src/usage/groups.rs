@@ -1,7 +1,7 @@
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::Resources;
+use crate::process::read_kernel_file;
 
 /// Reads the counters of control groups, of either version.
 pub(super) fn read(groups: &[PathBuf]) -> Resources {
@@ -27,16 +27,18 @@ pub(super) fn throttled_time(groups: &[PathBuf]) -> u64 {
 }
 
 fn number(path: &Path) -> Option<u64> {
-    fs::read_to_string(path).ok()?.trim().parse().ok()
+    read_kernel_file(path).ok()?.trim().parse().ok()
 }
 
 fn field(path: &Path, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
+    let text = read_kernel_file(path).ok()?;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -7,6 +7,7 @@ mod processes;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -43,7 +44,7 @@ pub(crate) fn router(home: Home, node: Name) -> Router {
 /// A running replica, and what it uses.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    pub(crate) order: RunOrder,
+    pub(crate) order: Arc<RunOrder>,
     /// The control groups that were read.
     pub(crate) groups: Vec<PathBuf>,
     /// The processor time since its start, in microseconds.
@@ -61,32 +62,63 @@ impl Measured {
 }
 
 fn measure(home: &Home, node: Name) -> NodeUsage {
-    let replicas =
-        measure_running(home).into_iter().map(|(replica, Measured { order, cpu_time, memory, memory_limit, .. })| {
-            ReplicaUsage { replica, run: order.run, cpu_time, memory: Bytes::new(memory), memory_limit }
-        });
+    let replicas = KnownRuns::default().measure(home).into_iter().map(
+        |(replica, Measured { order, cpu_time, memory, memory_limit, .. })| ReplicaUsage {
+            replica,
+            run: order.run,
+            cpu_time,
+            memory: Bytes::new(memory),
+            memory_limit,
+        },
+    );
     let replicas = replicas.collect();
     NodeUsage { node, at: Millis::new(Uptime::now().millis()), replicas }
 }
 
-/// Measures all running replicas of this node. It blocks.
-pub(crate) fn measure_running(home: &Home) -> BTreeMap<ReplicaId, Measured> {
-    let mut table = None;
-    let known = home.known_replicas().unwrap_or_default();
-    let replicas = known.into_iter().filter_map(|(replica, home)| {
-        let (order, process) = running(&home)?;
-        let (groups, memory_limit) = limited_part(&order, &process);
+/// The runs that were measured last. Their records are not read again for as long as their processes live.
+#[derive(Debug, Default)]
+pub(crate) struct KnownRuns(Mutex<BTreeMap<ReplicaId, KnownRun>>);
+
+#[derive(Debug)]
+struct KnownRun {
+    order: Arc<RunOrder>,
+    process: Process,
+    /// The process that all others of the replica descend from.
+    root: Option<u32>,
+}
+
+impl KnownRuns {
+    /// Measures all running replicas of this node. It blocks.
+    pub(crate) fn measure(&self, home: &Home) -> BTreeMap<ReplicaId, Measured> {
+        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = std::mem::take(&mut *runs);
+        for (replica, home) in home.known_replicas().unwrap_or_default() {
+            // A run of systemd's may have no process, or get another one.
+            let known = before.remove(&replica).filter(|run| run.order.units.is_none() && run.process.is_alive());
+            let run = known.or_else(|| {
+                let (order, process) = running(&home)?;
+                let root = lock_holder(&home.lock()).ok().flatten().or(process.pid());
+                Some(KnownRun { order: Arc::new(order), process, root })
+            });
+            runs.extend(run.map(|run| (replica, run)));
+        }
+        let mut table = None;
+        runs.iter().filter_map(|(replica, run)| Some((replica.clone(), run.measure(&mut table)?))).collect()
+    }
+}
+
+impl KnownRun {
+    fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<Measured> {
+        let (groups, memory_limit) = limited_part(&self.order, &self.process);
         let mut used = groups::read(&groups);
         if used.cpu_time.is_none() || used.memory.is_none() {
-            let root = lock_holder(&home.lock()).ok().flatten().or(process.pid())?;
-            let by_process = processes::sum(&processes::below(root, &mut table), root);
+            let by_process = processes::sum(&processes::below(self.root?, table), self.root?);
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
             used.memory = used.memory.or(by_process.memory);
         }
         let (cpu_time, memory) = (used.cpu_time.unwrap_or(0), used.memory.unwrap_or(0));
-        Some((replica, Measured { order, groups, cpu_time, memory, memory_limit }))
-    });
-    replicas.collect()
+        Some(Measured { order: Arc::clone(&self.order), groups, cpu_time, memory, memory_limit })
+    }
 }
 
 /// Returns the control groups that are measured for a replica, and their limit.

@@ -1,11 +1,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
-use procfs::process::{Process, Stat, all_processes};
-use procfs::{page_size, ticks_per_second};
+use procfs::process::{Stat, all_processes};
+use procfs::{FromRead as _, page_size, ticks_per_second};
 
 use super::Resources;
+use crate::process::read_kernel_file;
 
 /// The processes of this machine, by the id of their parent.
 pub(super) type ProcessTree = BTreeMap<i32, Vec<Stat>>;
@@ -13,16 +16,27 @@ pub(super) type ProcessTree = BTreeMap<i32, Vec<Stat>>;
 /// Returns processes that include the descendants of `root`. If the kernel does not list children, it reads all, and keeps them in
 /// `table` for the next call.
 pub(super) fn below(root: u32, table: &mut Option<ProcessTree>) -> Cow<'_, ProcessTree> {
-    if !Path::new("/proc/thread-self/children").exists() {
+    static LISTS_CHILDREN: LazyLock<bool> = LazyLock::new(|| Path::new("/proc/thread-self/children").exists());
+    if !*LISTS_CHILDREN {
         return Cow::Borrowed(table.get_or_insert_with(all));
     }
-    let (mut tree, mut parents) = (ProcessTree::new(), vec![i32::try_from(root).unwrap_or(i32::MAX)]);
-    while let Some(parent) = parents.pop() {
-        let threads = Process::new(parent).and_then(|process| process.tasks()).into_iter().flatten().flatten();
-        let children = threads.flat_map(|thread| thread.children().unwrap_or_default());
-        let children: Vec<Stat> =
-            children.filter_map(|child| Process::new(child.try_into().ok()?).ok()?.stat().ok()).collect();
-        parents.extend(children.iter().map(|child| child.pid));
+    let stat = |pid: &str| Stat::from_read(read_kernel_file(format!("/proc/{pid}/stat")).ok()?.as_bytes()).ok();
+    let mut tree = ProcessTree::new();
+    let mut parents = Vec::from_iter(stat(&root.to_string()).map(|root| (root.pid, root.num_threads)));
+    while let Some((parent, count)) = parents.pop() {
+        let threads: Vec<PathBuf> = match count {
+            1 => vec![format!("/proc/{parent}/task/{parent}").into()],
+            _ => fs::read_dir(format!("/proc/{parent}/task"))
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|task| task.path())
+                .collect(),
+        };
+        let listed: String =
+            threads.iter().filter_map(|thread| read_kernel_file(thread.join("children")).ok()).collect();
+        let children: Vec<Stat> = listed.split_whitespace().filter_map(stat).collect();
+        parents.extend(children.iter().map(|child| (child.pid, child.num_threads)));
         tree.insert(parent, children);
     }
     Cow::Owned(tree)
