@@ -28,7 +28,7 @@ for (let run = 0; run < 5; run++) {
     }
     return { drawnMs, followMs, bytes: files.reduce((sum, file) => sum + file.transferSize, 0) };
   }, node));
-  if (run === 4 && (await page.locator("canvas").count())) await picture(page, "large-fleet");
+  if (run === 4 && (await page.locator("canvas").count())) await picture(page, "large-fleet", { width: 1280, height: 750 });
   await page.context().close();
 }
 await browser.close();

@@ -18,7 +18,7 @@ impl Meter {
             (facts.replicas.clone(), facts.fetches)
         };
         let used = self.volumes.of(known.values().flat_map(|facts| facts.volumes.values().cloned()).collect());
-        let mut running = self.runs.measure(&self.home);
+        let mut running = self.runs.measure(&self.home, std::time::Duration::ZERO);
         let replicas = known.into_iter().map(|(replica, facts)| {
             let measured = running.remove(&replica);
             let volumes = facts.volumes.into_iter().filter_map(|(name, (folder, _))| Some((name, *used.get(&folder)?)));

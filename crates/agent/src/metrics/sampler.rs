@@ -64,12 +64,14 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     loop {
         tokio::time::sleep(pause).await;
         let (own, peer) = (Arc::clone(&meter), order.peer.take());
+        // What a scrape has measured since the last sample serves this one too, unless the two are too close for a rate.
+        let max_age = pause.min(RETRY).saturating_sub(Duration::from_secs(2));
         let measuring = tokio::task::spawn_blocking(move || {
             let disk = statvfs(own.home.root()).ok().and_then(|disk| {
                 let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
                 Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
             });
-            (peer.as_deref().and_then(round_trips::measure), disk, own.runs.measure(&own.home))
+            (peer.as_deref().and_then(round_trips::measure), disk, own.runs.measure(&own.home, max_age))
         });
         let Ok((path, disk, running)) = measuring.await else { return };
         (sample.disk, sample.path) = (disk, path.or(sample.path));
@@ -160,8 +162,8 @@ fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap
 impl Baseline {
     /// Returns the cores that the replica has used since the last time.
     fn cores(&mut self, now: &Measured) -> Option<f32> {
-        let (before, at) = self.cpu_time.replace((now.cpu_time, Instant::now()))?;
-        Some(now.cpu_time.saturating_sub(before) as f32 / at.elapsed().as_micros().max(100_000) as f32)
+        let (before, at) = self.cpu_time.replace((now.cpu_time, now.at))?;
+        Some(now.cpu_time.saturating_sub(before) as f32 / now.at.duration_since(at).as_micros().max(100_000) as f32)
     }
 }
 

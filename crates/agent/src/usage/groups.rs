@@ -6,33 +6,38 @@ use crate::process::read_kernel_file;
 /// Reads the counters of control groups, of either version.
 pub(super) fn read(groups: &[PathBuf]) -> Resources {
     let cpu_time = groups.iter().find_map(|group| {
-        let unified = field(&group.join("cpu.stat"), "usage_usec");
+        let unified = field(&group.join("cpu.stat"), &[("usage_usec", 1)]);
         unified.or_else(|| number(&group.join("cpuacct.usage")).map(|nanoseconds| nanoseconds / 1_000))
     });
-    let memory = groups.iter().find_map(|group| {
+    Resources { cpu_time, memory: memory(groups) }
+}
+
+/// Reads only the memory, in bytes.
+pub(super) fn memory(groups: &[PathBuf]) -> Option<u64> {
+    groups.iter().find_map(|group| {
         let all = number(&group.join("memory.current")).or_else(|| number(&group.join("memory.usage_in_bytes")))?;
-        let statistics = group.join("memory.stat");
-        let cache = field(&statistics, "total_inactive_file").or_else(|| field(&statistics, "inactive_file"));
+        let cache = field(&group.join("memory.stat"), &[("total_inactive_file", 1), ("inactive_file", 1)]);
         Some(all.saturating_sub(cache.unwrap_or(0)))
-    });
-    Resources { cpu_time, memory }
+    })
 }
 
 /// Reads the time for which a limit has held the processes of control groups back, in microseconds.
 pub(super) fn throttled_time(groups: &[PathBuf]) -> u64 {
-    let of = |statistics: PathBuf| {
-        field(&statistics, "throttled_usec").or_else(|| Some(field(&statistics, "throttled_time")? / 1_000))
-    };
-    groups.iter().find_map(|group| of(group.join("cpu.stat"))).unwrap_or(0)
+    let names = [("throttled_usec", 1), ("throttled_time", 1_000)];
+    groups.iter().find_map(|group| field(&group.join("cpu.stat"), &names)).unwrap_or(0)
 }
 
 fn number(path: &Path) -> Option<u64> {
     read_kernel_file(path).ok()?.trim().parse().ok()
 }
 
-fn field(path: &Path, name: &str) -> Option<u64> {
+/// Reads the first of these fields that a file has, divided by the number beside its name.
+fn field(path: &Path, names: &[(&str, u64)]) -> Option<u64> {
     let text = read_kernel_file(path).ok()?;
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+    let value = |name: &str| {
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
+    };
+    names.iter().find_map(|(name, divisor)| Some(value(name)? / divisor))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod processes;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -42,8 +43,9 @@ pub(crate) fn router(home: Home, node: Name) -> Router {
 }
 
 /// A running replica, and what it uses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Measured {
+    pub(crate) at: Instant,
     pub(crate) order: Arc<RunOrder>,
     /// The control groups that were read.
     pub(crate) groups: Vec<PathBuf>,
@@ -52,6 +54,8 @@ pub(crate) struct Measured {
     /// The memory, in bytes.
     pub(crate) memory: u64,
     memory_limit: Bytes,
+    /// True if the groups do not count processor time, so that it is the sum of the processes.
+    is_summed: bool,
 }
 
 impl Measured {
@@ -62,7 +66,7 @@ impl Measured {
 }
 
 fn measure(home: &Home, node: Name) -> NodeUsage {
-    let replicas = KnownRuns::default().measure(home).into_iter().map(
+    let replicas = KnownRuns::default().measure(home, Duration::ZERO).into_iter().map(
         |(replica, Measured { order, cpu_time, memory, memory_limit, .. })| ReplicaUsage {
             replica,
             run: order.run,
@@ -85,11 +89,12 @@ struct KnownRun {
     process: Process,
     /// The process that all others of the replica descend from.
     root: Option<u32>,
+    last: Option<Measured>,
 }
 
 impl KnownRuns {
-    /// Measures all running replicas of this node. It blocks.
-    pub(crate) fn measure(&self, home: &Home) -> BTreeMap<ReplicaId, Measured> {
+    /// Measures all running replicas of this node, unless their last measurement is younger than `max_age`. It blocks.
+    pub(crate) fn measure(&self, home: &Home, max_age: Duration) -> BTreeMap<ReplicaId, Measured> {
         let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut before = std::mem::take(&mut *runs);
         for (replica, home) in home.known_replicas().unwrap_or_default() {
@@ -98,26 +103,43 @@ impl KnownRuns {
             let run = known.or_else(|| {
                 let (order, process) = running(&home)?;
                 let root = lock_holder(&home.lock()).ok().flatten().or(process.pid());
-                Some(KnownRun { order: Arc::new(order), process, root })
+                Some(KnownRun { order: Arc::new(order), process, root, last: None })
             });
             runs.extend(run.map(|run| (replica, run)));
         }
         let mut table = None;
-        runs.iter().filter_map(|(replica, run)| Some((replica.clone(), run.measure(&mut table)?))).collect()
+        for run in runs.values_mut().filter(|run| run.last.as_ref().is_none_or(|last| last.at.elapsed() >= max_age)) {
+            run.last = run.measure(&mut table);
+        }
+        runs.iter().filter_map(|(replica, run)| Some((replica.clone(), run.last.clone()?))).collect()
     }
 }
 
 impl KnownRun {
     fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<Measured> {
         let (groups, memory_limit) = limited_part(&self.order, &self.process);
-        let mut used = groups::read(&groups);
+        let mut used = match &self.last {
+            Some(last) if last.is_summed && last.groups == groups => {
+                Resources { cpu_time: None, memory: groups::memory(&groups) }
+            }
+            _ => groups::read(&groups),
+        };
+        let is_summed = used.cpu_time.is_none();
         if used.cpu_time.is_none() || used.memory.is_none() {
             let by_process = processes::sum(&processes::below(self.root?, table), self.root?);
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
             used.memory = used.memory.or(by_process.memory);
         }
         let (cpu_time, memory) = (used.cpu_time.unwrap_or(0), used.memory.unwrap_or(0));
-        Some(Measured { order: Arc::clone(&self.order), groups, cpu_time, memory, memory_limit })
+        Some(Measured {
+            at: Instant::now(),
+            order: Arc::clone(&self.order),
+            groups,
+            cpu_time,
+            memory,
+            memory_limit,
+            is_summed,
+        })
     }
 }
 
