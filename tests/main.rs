@@ -26,6 +26,7 @@ mod discovery;
 mod drains;
 mod drivers;
 mod faults;
+mod gateway;
 mod images;
 mod insiders;
 mod jobs;

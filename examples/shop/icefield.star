@@ -95,6 +95,15 @@ service(
     volumes = {"data": volume()},
 )
 
+# The way in for visitors. Try -D site=shop.localhost
+site = var("site", default = "")
+if site:
+    gateway("public",
+        on = {"tier": "front"},
+        routes = [route(site, to = "web", compress = True, fallback = page("<h1>Back soon</h1>"))],
+        tls = acme("ops@example.com"),
+    )
+
 # The machines' own metrics, for a Prometheus. On Debian: -D node_exporter=prometheus-node-exporter
 exporter = var("node_exporter", default = "")
 if exporter:

@@ -22,6 +22,12 @@ pub enum EmitError {
         /// A target that supports this kind.
         instead: Target,
     },
+    /// The service is a gateway, whose proxy needs an agent.
+    #[error("{service} is a gateway, which only the agents of a cluster run; leave it out of the file for compile")]
+    Gateway {
+        /// The gateway.
+        service: ServiceName,
+    },
     /// The service comes with its own files, and written files would refer to nothing that a node has.
     #[error(
         "service {service} comes with its own files, which only the agents of a cluster give to nodes; have Nix build it \

@@ -56,6 +56,7 @@ impl Cli {
             Command::PortForward(arguments) => commands::reach::port_forward::run(cluster, &arguments),
             Command::Top(arguments) => commands::reach::top::run(cluster, &arguments),
             Command::Dashboard(arguments) => commands::dashboard::run(cluster, &arguments),
+            Command::Proxy(arguments) => commands::proxy::run(arguments),
             Command::Kpi(arguments) => commands::kpi::run(cluster, &arguments),
             Command::Metrics(arguments) => commands::metrics::run(cluster, &arguments),
             Command::Explain(arguments) => commands::explain::run(cluster, &arguments),
@@ -159,6 +160,8 @@ pub(crate) enum Command {
     /// Evaluates a .star file for another process
     #[command(hide = true)]
     EvalWorker,
+    #[command(hide = true)]
+    Proxy(commands::proxy::ProxyArgs),
 }
 
 #[cfg(test)]

@@ -81,11 +81,14 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
     let resource = kind.is_none()
         || matches!(kind, Some(Kind::Namespaces | Kind::Services | Kind::Jobs))
             && matches!(field, "resources" | "volumes");
-    let refers =
-        label || resource || matches!(field, "uses" | "after" | "base" | "tolerate" | "namespace" | "services");
+    let refers = label
+        || resource
+        || matches!(field, "uses" | "after" | "base" | "tolerate" | "namespace" | "services" | "routes");
     let consequence = match field {
         "run" | "env" | "health" => is_service && broken(&["ports", "env", "files"]),
         "files" => broken(&["ports", "volumes", "env"]) || declarations.any_broken(Kind::Services, "ports"),
+        "routes" => ["name", "ports"].into_iter().any(|field| declarations.any_broken(Kind::Services, field)),
+        "tls" => broken(&["routes"]),
         "metrics" => broken(&["ports"]),
         "deadline" | "name" => broken(&["metrics"]),
         "spread" => broken(&["replicas", "daemon"]),
@@ -109,7 +112,9 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
 }
 
 fn parameter(kind: Option<Kind>, field: &str) -> Option<Step> {
-    let functions = kind.map_or(["placement", "telemetry"], |kind| [kind.word(); 2]);
+    let functions = kind.map_or(["placement", "telemetry"], |kind| {
+        [kind.word(), if kind == Kind::Services { "gateway" } else { kind.word() }]
+    });
     let mut docs = FUNCTIONS.iter().map(|function| &function.doc).filter(|doc| functions.contains(&doc.name));
     let (doc, position) =
         docs.find_map(|doc| Some((doc, doc.parameters.iter().position(|parameter| parameter.name == field)?)))?;
@@ -119,7 +124,7 @@ fn parameter(kind: Option<Kind>, field: &str) -> Option<Step> {
 /// Returns the step to an entry of an argument. For lists, `key` is an index. For `env`, it is a variable, and either
 /// the variable's name or its value can be at fault.
 fn key_or_value(field: &str, key: &str, problem: &Problem) -> Step {
-    if matches!(field, "spread" | "balance")
+    if matches!(field, "spread" | "balance" | "routes")
         && let Ok(at) = key.parse()
     {
         return Step::Item(at);

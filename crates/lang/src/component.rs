@@ -1,8 +1,10 @@
 use icefield_spec::{
-    Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint, Image,
-    Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy, Run, Schedule, SinkTarget,
-    Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
+    Acme, Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint,
+    Image, Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy, RouteAction,
+    RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
 };
+
+use crate::functions::route::AnyRoute;
 
 /// A value that one function of the language makes for an argument of another.
 #[derive(Debug, Clone)]
@@ -41,6 +43,11 @@ pub(crate) enum Component {
     Prometheus(HttpEndpoint),
     Alerts(AlertReceiver),
     Login(OpenIdProvider),
+    Route(AnyRoute),
+    /// A redirect or a page.
+    Answer(RouteAction),
+    Auth(RouteAuth),
+    Acme(Acme),
 }
 
 /// Nix code. It comes from a file, whose path is relative to the root file's folder, or is written in the declaration.

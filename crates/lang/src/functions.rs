@@ -6,6 +6,7 @@ mod cluster;
 mod condition;
 mod container;
 mod file;
+mod gateway;
 mod health;
 mod job;
 mod log_sink;
@@ -21,6 +22,7 @@ mod process;
 mod push;
 mod resource;
 mod restart;
+pub(crate) mod route;
 mod rule;
 mod run;
 mod secret;
@@ -119,6 +121,13 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &update::ROLLING,
     &update::CANARY,
     &update::BLUE_GREEN,
+    &gateway::GATEWAY,
+    &route::ROUTE,
+    &gateway::ACME,
+    &route::REDIRECT,
+    &route::PAGE,
+    &route::BASIC_AUTH,
+    &route::FORWARD_AUTH,
     &log_sink::LOG_SINK,
     &log_sink::LOKI,
     &log_sink::OTLP,

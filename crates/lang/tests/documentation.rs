@@ -56,14 +56,15 @@ fn every_example_works() {
 #[test]
 fn every_parameter_takes_what_it_says_it_takes() {
     // Some parameters exclude each other. A daemon has neither a number of replicas nor a spread, and cannot be a
-    // singleton. A flake brings its own nixpkgs. The others are two ways to say the same.
+    // singleton. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). The others are two ways to
+    // say the same.
     let excluded: [&[&str]; 2] =
         [&["daemon", "percent", "confirm", "flake"], &["replicas", "spread", "singleton", "count", "hold", "nixpkgs"]];
     for function in docs() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {
                 ("pool", "count") => false,
-                ("base", "root") => true,
+                ("base", "root") | ("gateway", "namespace") => true,
                 _ => excluded.contains(&name),
             };
             let given = function.parameters.iter().filter(|parameter| !is_excluded(parameter.name));

@@ -251,7 +251,7 @@ impl Collector<'_, '_> {
                     }
                     self.writer.guest(&what, system, machine)?
                 }
-                Run::Exec { .. } | Run::Package { .. } => continue,
+                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} => continue,
             };
             self.add(kind, name, system, files, inputs);
         }

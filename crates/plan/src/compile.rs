@@ -2,9 +2,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use icefield_placement::{Assignment, Placement, ReplicaId};
-use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, ServiceName, Spec, Unit};
+use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, Unit};
 
-use crate::{LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, SETTINGS_SCHEMA};
+use crate::{
+    GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedReplica,
+    PlannedUnit, SETTINGS_SCHEMA,
+};
 
 /// The inputs of node plans, besides the placement.
 #[derive(Debug, Clone)]
@@ -61,6 +64,7 @@ pub fn node_plan<'a>(
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
         log_sinks: BTreeMap::new(),
+        gateways: BTreeMap::new(),
     };
     for (replica, assignment) in replicas {
         let Some(unit) = fleet.units.get(&assignment.revision) else { continue };
@@ -87,6 +91,12 @@ pub fn node_plan<'a>(
             restart: 0,
             uses,
         };
+        if matches!(unit.unit.run, Run::Gateway {})
+            && let Some(gateway) = fleet.spec.services.get(&replica.service).and_then(|own| own.gateway.clone())
+        {
+            // The spec does not have the versions of these secrets: the caller fills them in.
+            plan.gateways.insert(replica.service.clone(), PlannedGateway { gateway, secrets: BTreeMap::new() });
+        }
         plan.replicas.insert(replica, wiring);
     }
     // Only these nodes get the secrets of a log sink.
@@ -95,6 +105,9 @@ pub fn node_plan<'a>(
     plan.log_sinks = used.map(|(name, sink)| (name.clone(), sink.clone())).collect();
     if !plan.log_sinks.is_empty() {
         plan.schema = LOG_SINKS_SCHEMA;
+    }
+    if !plan.gateways.is_empty() {
+        plan.schema = GATEWAYS_SCHEMA;
     }
     plan
 }

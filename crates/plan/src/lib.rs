@@ -20,7 +20,8 @@ pub use generation::Generation;
 pub use generation_number::GenerationNumber;
 pub use icefield_placement::ReplicaId;
 pub use node_plan::{
-    LOG_SINKS_SCHEMA, MOVES_SCHEMA, NAMESPACES_SCHEMA, NEWEST_PLAN_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedReplica,
-    PlannedSystem, PlannedUnit, RESTARTS_SCHEMA, SETTINGS_SCHEMA, VOLUMES_SCHEMA, VolumeFetch, VolumeSend,
+    GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, MOVES_SCHEMA, NAMESPACES_SCHEMA, NEWEST_PLAN_SCHEMA, NodePlan, PLAN_SCHEMA,
+    PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, RESTARTS_SCHEMA, SETTINGS_SCHEMA, VOLUMES_SCHEMA,
+    VolumeFetch, VolumeSend,
 };
 pub use volume_folder::{InvalidVolumeFolder, VolumeFolder};

@@ -2,7 +2,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use icefield_placement::ReplicaId;
-use icefield_spec::{Health, LogSink, Millis, Name, Revision, ServiceName, ServiceRef, StorePath, Timestamp, Unit};
+use icefield_spec::{
+    Gateway, Health, LogSink, Millis, Name, Revision, SecretVersion, ServiceName, ServiceRef, StorePath, Timestamp,
+    Unit,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +32,11 @@ pub const MOVES_SCHEMA: u32 = 6;
 /// The schema version that added [`NodePlan::log_sinks`].
 pub const LOG_SINKS_SCHEMA: u32 = 6;
 
+/// The schema version that added [`NodePlan::gateways`].
+pub const GATEWAYS_SCHEMA: u32 = 7;
+
 /// The newest schema version. Each plan uses the lowest version that can express it, so that older agents can read it as long as possible.
-pub const NEWEST_PLAN_SCHEMA: u32 = 6;
+pub const NEWEST_PLAN_SCHEMA: u32 = 7;
 
 /// Everything one node must have. Equal plans have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -67,6 +73,20 @@ pub struct NodePlan {
     /// The log sinks that get the output of these replicas.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub log_sinks: BTreeMap<ServiceName, LogSink>,
+    /// The routes of those replicas that are gateways, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub gateways: BTreeMap<ServiceName, PlannedGateway>,
+}
+
+/// The part of a gateway that changes while its replicas keep running.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PlannedGateway {
+    /// The routes, with the full names of their services.
+    pub gateway: Arc<Gateway>,
+    /// The newest version of each of its secrets that exists, also of the one with the certificates from ACME.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<Name, SecretVersion>,
 }
 
 /// Volumes that another node copies from this one.

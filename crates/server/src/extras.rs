@@ -18,6 +18,10 @@ pub struct Extras {
     pub authorities: PathBuf,
     /// The folders with the programs that may get alerts.
     pub alert_programs: Vec<PathBuf>,
+    /// The folders with the programs that may set DNS records for certificates.
+    pub dns_programs: Vec<PathBuf>,
+    /// True if the whole cluster is on a developer's machine; see [`Spec::make_gateways_local`].
+    pub is_local: bool,
 }
 
 impl Extras {

@@ -13,6 +13,7 @@
 //! - [`restore`] makes a new cluster from a backup.
 //! - [`Server`] starts and connects all of these.
 
+mod acme;
 mod begin;
 mod cataloguer;
 mod clock;

@@ -237,6 +237,7 @@ impl Server {
         tasks.spawn(async move { cataloguer.run().await });
         tasks.spawn(async move { packages.run().await });
         tasks.spawn(monitoring::run(Arc::clone(&app)));
+        tasks.spawn(crate::acme::run(Arc::clone(&app)));
         tasks.spawn(stay_known(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();

@@ -276,6 +276,7 @@ mod tests {
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
+            gateways: BTreeMap::new(),
         };
         let generation = Generation::new(GenerationNumber::new(1), plan);
         for now in (0..10_000).step_by(50) {

@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use crate::{Dependency, NotFound, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef, Spec, Unit};
 
-/// A spec with everything that its declarations take from each other: the full names of the services that rules and
+/// A spec with everything that its declarations take from each other: the full names of the services that rules, routes and
 /// dependencies name, and the fixed ports of the services that units use.
 ///
 /// These ports are part of a unit's revision. So whatever compares revisions or places replicas needs this type, which only
@@ -42,6 +43,13 @@ impl Spec {
                 match dependency {
                     Dependency::Service(name) => complete(&services, name),
                     Dependency::Job(name) => complete(&jobs, name),
+                }
+            }
+        }
+        for (user, service) in &mut self.services {
+            for backend in service.gateway.iter_mut().flat_map(|gateway| Arc::make_mut(gateway).backends_mut()) {
+                if let Ok(found) = services.find(&backend.service.clone().into(), user.namespace()) {
+                    backend.service.clone_from(found);
                 }
             }
         }

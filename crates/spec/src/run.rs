@@ -51,6 +51,8 @@ pub enum Run {
     Container(Box<Container>),
     /// A virtual machine with a system of its own.
     Microvm(Box<Microvm>),
+    /// Icefield's own proxy, with the routes in [`crate::Service::gateway`].
+    Gateway {},
 }
 
 impl Run {
@@ -63,6 +65,7 @@ impl Run {
             Self::Nixos { .. } => "nixos",
             Self::Container(_) => "container",
             Self::Microvm(_) => "microvm",
+            Self::Gateway {} => "gateway",
         }
     }
 
@@ -80,6 +83,7 @@ impl Run {
     /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
     pub fn needs_of_driver(driver: &str) -> Option<&'static str> {
         Some(match driver {
+            "gateway" => "a newer version",
             "nix" => "Nix",
             "nixos" => "Nix, and the option --systemd system",
             "container" => "Podman (Debian: apt install podman slirp4netns)",
@@ -124,7 +128,7 @@ impl Run {
         match self {
             Self::Exec { command } | Self::Package { command, .. } | Self::Nix { command, .. } => command,
             Self::Container(container) => &container.command,
-            Self::Nixos { .. } | Self::Microvm(_) => &[],
+            Self::Nixos { .. } | Self::Microvm(_) | Self::Gateway {} => &[],
         }
     }
 
@@ -145,7 +149,7 @@ impl Run {
             Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
             Self::Container(container) => Some(&mut container.closures),
             Self::Microvm(machine) => Some(&mut machine.closures),
-            Self::Exec { .. } | Self::Package { .. } => None,
+            Self::Exec { .. } | Self::Package { .. } | Self::Gateway {} => None,
         }
     }
 
@@ -161,7 +165,7 @@ impl Run {
                 packages.collect()
             }
             Self::Microvm(machine) => [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten().collect(),
-            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } => Vec::new(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} => Vec::new(),
         }
     }
 
@@ -179,7 +183,7 @@ impl Run {
             Self::Microvm(machine) => {
                 [&mut machine.kernel, &mut machine.initrd, &mut machine.root].into_iter().flatten().collect()
             }
-            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } => Vec::new(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} => Vec::new(),
         }
     }
 

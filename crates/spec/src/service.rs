@@ -1,10 +1,13 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Dependency, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules, Unit, Update};
+use crate::{
+    Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules, Unit, Update,
+};
 
 /// A program that runs continuously, with a number of replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -45,6 +48,9 @@ pub struct Service {
     /// Its service level objectives, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub objectives: BTreeMap<Name, Objective>,
+    /// Its routes and certificates, if it is a gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Arc<Gateway>>,
 }
 
 impl Service {
@@ -68,6 +74,7 @@ impl Service {
             metrics: None,
             deadline: None,
             objectives: BTreeMap::new(),
+            gateway: None,
         }
     }
 

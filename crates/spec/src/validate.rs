@@ -9,6 +9,7 @@ mod declared;
 mod dependencies;
 mod discovery;
 mod files;
+mod gateways;
 mod health;
 mod jobs;
 mod log_sinks;
@@ -134,6 +135,9 @@ impl<'a> Check<'a> {
         self.policy(&spec.policy);
         spec.services.iter().for_each(|(name, service)| self.service(name, service));
         spec.jobs.iter().for_each(|(name, job)| self.job(name, job));
+        for (name, _) in spec.jobs.iter().filter(|(_, job)| matches!(job.unit.run, crate::Run::Gateway {})) {
+            self.report(format!("jobs.{name}.run"), "a gateway cannot be a job");
+        }
         self.log_sinks();
         self.telemetry();
         self.affinity_cycles();

@@ -145,7 +145,8 @@ impl AgentLoop {
 
 /// True if a replica runs with files, and as `plan` wants it.
 fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodePlan) -> bool {
-    let has_files = plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty());
+    let has_files =
+        plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || plan.gateways.contains_key(&id.service);
     let is_current = |revision| revision == run.order.incarnation.revision;
     run.process.is_some() && has_files && plan.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
 }

@@ -283,6 +283,9 @@ impl AgentLoop {
         }
         self.request_missing();
         self.update_log_sinks();
+        if self.generation.plan().is_some_and(|plan| !plan.gateways.is_empty()) {
+            self.schedule_file_check();
+        }
         self.release_closures();
     }
 

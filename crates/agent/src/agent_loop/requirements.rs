@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_spec::{SecretVersion, StorePath, Unit};
+use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -51,11 +51,24 @@ impl Requirements {
         for (id, replica) in &plan.replicas {
             let Some(planned) = plan.unit(id) else { continue };
             let reason = self.missing_reason(id, &planned.unit, &plan.system);
+            let reason = reason.or_else(|| self.missing_of_gateway(id, plan));
             if let Some(reason) = reason.or_else(|| self.preparations.missing_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
             }
         }
         waiting
+    }
+
+    /// Returns what the routes of a gateway wait for. Until then a running replica keeps its routes, so that none leads nowhere.
+    fn missing_of_gateway(&self, id: &ReplicaId, plan: &NodePlan) -> Option<String> {
+        let planned = plan.gateways.get(&id.service)?;
+        if let Err(error) = self.secrets.values_for_gateway(planned) {
+            return Some(error.to_string());
+        }
+        let is_known =
+            |used: &ServiceName| self.endpoints.is_known(&self.home.endpoints_of(&id.service, &used.clone().into()));
+        let service = planned.gateway.services().into_iter().find(|service| !is_known(service))?;
+        Some(format!("waits for the endpoints of {service}: no server has told them yet"))
     }
 
     /// Returns what a replica of `unit` waits for, if it cannot start yet.

@@ -31,6 +31,11 @@ pub(crate) fn used_services(home: &Home, plan: &NodePlan) -> BTreeMap<PathBuf, S
             files.insert(home.endpoints_of(&id.service, &used), service);
         }
     }
+    for (name, planned) in &plan.gateways {
+        for service in planned.gateway.services() {
+            files.insert(home.endpoints_of(name, &service.clone().into()), service.clone());
+        }
+    }
     files
 }
 

@@ -4,6 +4,7 @@
 
 mod container;
 mod exec;
+mod gateway;
 mod host;
 mod microvm;
 mod nix;
@@ -42,6 +43,7 @@ const DRIVERS: &[&dyn Driver] = &[
     &microvm::MICROVM_FIRECRACKER,
     &microvm::CONTAINER_QEMU,
     &microvm::CONTAINER_FIRECRACKER,
+    &gateway::GatewayDriver,
 ];
 
 /// The contract between the agent and the code for one kind of unit.

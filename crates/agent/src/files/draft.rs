@@ -21,7 +21,7 @@ pub(crate) struct FileData<'a> {
 
 /// True if any file of a unit contains a secret. Then all of its files are kept in memory.
 pub(crate) fn contain_secrets(unit: &Unit) -> bool {
-    unit.files.values().any(|file| !file.secrets().is_empty())
+    matches!(unit.run, Run::Gateway {}) || unit.files.values().any(|file| !file.secrets().is_empty())
 }
 
 /// The files of a replica, complete except for the texts of its templates.
@@ -83,6 +83,11 @@ pub(crate) fn draft(
 }
 
 impl Drafts {
+    /// Adds a file that is complete.
+    pub(crate) fn add(&mut self, file: RenderedFile) {
+        self.files.push(file);
+    }
+
     /// True if any file is a template. Rendering it takes time and a separate process.
     pub(crate) fn have_templates(&self) -> bool {
         !self.templates.is_empty()

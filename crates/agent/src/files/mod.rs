@@ -2,12 +2,14 @@
 
 mod draft;
 mod error;
+mod gateway;
 mod rendered;
 mod schedule;
 mod update;
 
 pub(crate) use draft::{Drafts, FileData, contain_secrets, draft, endpoints};
 pub(crate) use error::FileError;
+pub(crate) use gateway::proxy_config;
 pub(crate) use rendered::RenderedFile;
 pub(crate) use schedule::ReloadSchedule;
 pub(crate) use update::{send_reload_signal, write_changed};

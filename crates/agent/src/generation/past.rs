@@ -107,6 +107,7 @@ mod tests {
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
+            gateways: BTreeMap::new(),
         };
         let mut past = PastGenerations::open(folder.clone());
         for number in 1..=30 {

@@ -152,6 +152,7 @@ mod tests {
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
+            gateways: BTreeMap::new(),
         };
         Generation::new(GenerationNumber::new(number), plan)
     }
@@ -222,7 +223,7 @@ mod tests {
             Generation::new(GenerationNumber::new(9), plan)
         };
         assert!(refused(store.offer(changed(&|plan| plan.node = name("n2"))).unwrap()).contains("for the node n2"));
-        assert!(refused(store.offer(changed(&|plan| plan.schema = 7)).unwrap()).contains("its schema is 7"));
+        assert!(refused(store.offer(changed(&|plan| plan.schema = 99)).unwrap()).contains("its schema is 99"));
         let unknown = changed(&|plan| {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),

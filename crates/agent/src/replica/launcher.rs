@@ -249,7 +249,14 @@ impl Launcher {
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };
-        files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)
+        let mut drafts = files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)?;
+        if matches!(unit.run, Run::Gateway {}) {
+            let gateway = plan.gateways.get_key_value(&id.service);
+            let gateway = gateway.ok_or_else(|| NotStarted::for_now("its routes are no longer declared"))?;
+            let values = secrets.values_for_gateway(gateway.1).map_err(NotStarted::for_now)?;
+            drafts.add(files::proxy_config(gateway, &values, &self.drivers.host, &paths.files)?);
+        }
+        Ok(drafts)
     }
 
     /// Writes the files of a replica that does not run, and deletes all others that it had.

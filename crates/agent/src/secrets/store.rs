@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{NodeSecrets, SecretValue};
-use icefield_plan::NodePlan;
+use icefield_plan::{NodePlan, PlannedGateway};
 use icefield_spec::{LogSink, Name, SecretVersion, Unit};
 
 /// The secrets that this node's plan names. They are in memory only: the next agent requests them again.
@@ -15,8 +15,9 @@ impl SecretStore {
     pub(crate) fn retain_planned(&mut self, plan: &NodePlan) -> BTreeSet<SecretVersion> {
         let of_units = plan.units.values().map(|planned| &planned.unit.secrets);
         let of_sinks = plan.log_sinks.values().map(|sink| &sink.secrets);
+        let of_gateways = plan.gateways.values().map(|planned| &planned.secrets);
         let named: BTreeSet<SecretVersion> =
-            of_units.chain(of_sinks).flat_map(|secrets| secrets.values().copied()).collect();
+            of_units.chain(of_sinks).chain(of_gateways).flat_map(|secrets| secrets.values().copied()).collect();
         self.values.retain(|number, _| named.contains(number));
         named.into_iter().filter(|number| !self.values.contains_key(number)).collect()
     }
@@ -40,6 +41,17 @@ impl SecretStore {
     /// One of them has not arrived yet.
     pub(crate) fn values_for_sink(&self, sink: &LogSink) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
         self.values_of(sink.secret_names(), &sink.secrets)
+    }
+
+    /// Returns the secrets of a gateway by name.
+    ///
+    /// # Errors
+    /// One of them has not arrived yet.
+    pub(crate) fn values_for_gateway(
+        &self,
+        planned: &PlannedGateway,
+    ) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
+        self.values_of(planned.secrets.keys().cloned().collect(), &planned.secrets)
     }
 
     fn values_of(
@@ -98,6 +110,7 @@ mod tests {
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
+            gateways: BTreeMap::new(),
         };
         assert!(store.retain_planned(&plan).is_empty());
         assert!(store.values_for(&unit).is_err());

@@ -176,6 +176,7 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
         log_sinks: BTreeMap::new(),
+        gateways: BTreeMap::new(),
     };
     for (id, unit, ports) in replicas {
         let id: ReplicaId = id.parse().unwrap();

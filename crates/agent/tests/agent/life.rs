@@ -35,7 +35,10 @@ async fn a_replica_starts_and_is_healthy() {
     assert!(runs(healthy.pid.unwrap()));
     let beat = fixture.cluster.heartbeat(|_| true).await;
     assert_eq!(beat.generation.get(), 1);
-    assert_eq!(crate::fixture::plain_drivers(&beat), ["exec", "package", "user:*", "groups", "capabilities"]);
+    assert_eq!(
+        crate::fixture::plain_drivers(&beat),
+        ["exec", "package", "gateway", "user:*", "groups", "capabilities"]
+    );
 }
 
 async fn a_killed_replica_is_back_at_once() {

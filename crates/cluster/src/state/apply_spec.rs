@@ -26,6 +26,7 @@ impl State {
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_names(before)));
         changed.extend(moving);
         changed.extend(self.with_other_sinks(before.as_deref()));
+        changed.extend(self.gateway_nodes(before.as_deref()));
         self.refresh(&changed);
         self.log_all(events);
         Ok(Effect::Basis)

@@ -20,6 +20,7 @@ mod fingerprint;
 mod folders;
 mod follows;
 mod found_volumes;
+mod gateways;
 mod generation;
 mod history;
 mod holders;
@@ -65,6 +66,7 @@ mod trust;
 mod volume_step;
 mod volumes;
 
+pub use self::gateways::GATEWAYS;
 pub use audit::Audit;
 pub use author::Author;
 pub use base_record::{BaseNode, BaseRecord, SwitchProgress};

@@ -39,6 +39,8 @@ pub(super) fn service(service: &Service) -> String {
         true => "one replica on every node that fits".to_owned(),
         false => count(service.replicas.into(), "replica"),
     }];
+    let routes = service.gateway.as_ref().map(|gateway| (gateway.routes.len() + gateway.streams.len()) as u64);
+    parts.extend(routes.map(|routes| format!("a gateway with {}", count(routes, "route"))));
     parts.extend(service.namespace.as_ref().map(|namespace| format!("namespace {namespace}")));
     if service.priority != 0 {
         parts.push(format!("priority {}", service.priority));

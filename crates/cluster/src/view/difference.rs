@@ -17,7 +17,8 @@ const LEAD: usize = 20;
 /// The most changed lines that are shown of a text.
 const LINES: usize = 12;
 /// Levels of the JSON that are left out of a field's path, because they mean nothing to users.
-const SILENT: [&str; 9] = ["unit", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
+const SILENT: [&str; 10] =
+    ["unit", "gateway", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
 
 /// Returns the fields that differ from `old` to `new`.
 pub(super) fn fields(old: &impl Serialize, new: &impl Serialize) -> Vec<FieldChange> {

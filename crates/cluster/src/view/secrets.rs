@@ -11,7 +11,8 @@ pub fn secrets_of<'s>(state: &'s State, node: &Name) -> BTreeMap<SecretVersion, 
     let Some(generation) = state.node_plan(node) else { return BTreeMap::new() };
     let units = generation.plan.units.values().map(|planned| &planned.unit.secrets);
     let sinks = generation.plan.log_sinks.values().map(|sink| &sink.secrets);
-    let numbers = units.chain(sinks).flat_map(|secrets| secrets.values().copied());
+    let gateways = generation.plan.gateways.values().map(|planned| &planned.secrets);
+    let numbers = units.chain(sinks).chain(gateways).flat_map(|secrets| secrets.values().copied());
     numbers.filter_map(|number| Some((number, state.secrets.version(number)?))).collect()
 }
 

@@ -68,6 +68,9 @@ pub(crate) struct ServerArgs {
     /// The folder with the programs that telemetry() may name for alerts
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
     alert_programs: PathBuf,
+    /// The folder with the programs that acme() may name for DNS records
+    #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
+    dns_programs: PathBuf,
     /// The folder for the server's state; no two servers may share one
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -101,7 +104,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         },
     };
     let config = ServerConfig {
-        extras: extras(&security, arguments.alert_programs),
+        extras: extras(&security, arguments.alert_programs, arguments.dns_programs),
         name: arguments.name,
         listen: arguments.listen,
         security,
@@ -155,16 +158,20 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
 }
 
 /// Returns what a server gets from the rest of the program.
-fn extras(security: &Security, alert_programs: PathBuf) -> icefield_server::Extras {
+fn extras(security: &Security, alert_programs: PathBuf, dns_programs: PathBuf) -> icefield_server::Extras {
+    let is_local = matches!(security, Security::Plain(_));
+    // The developer who may change the file of a cluster without TLS may run any program anyway.
+    let programs = |folder: PathBuf| match is_local {
+        true => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
+        false => vec![folder],
+    };
     icefield_server::Extras {
         pages: icefield_dashboard::pages(),
         evaluator: Some(crate::dropped_files::evaluate),
         authorities: connect::authorities_file(),
-        // The developer who may change the file of a cluster without TLS may run any program anyway.
-        alert_programs: match security {
-            Security::Plain(_) => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
-            Security::Tls { .. } => vec![alert_programs],
-        },
+        alert_programs: programs(alert_programs),
+        dns_programs: programs(dns_programs),
+        is_local,
     }
 }
 

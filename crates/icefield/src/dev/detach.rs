@@ -33,6 +33,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         output::line(&line)?;
     }
     build_services(&mut spec, options.source.folder(), &options.build)?;
+    spec.make_gateways_local();
     let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;
     refuse_second(options)?;

@@ -1,22 +1,39 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{ReplicaState, ServiceStatus, Status};
-use icefield_spec::{ServiceName, ServiceRef, Spec};
+use icefield_spec::{Gateway, ServiceName, ServiceRef, Spec};
 
-/// Returns a line with the address of each website: of a service that has a port named `http` and that no other one uses.
+/// Returns a line with the address of each website: of a service that has a port named `http` and that no other one uses, and of
+/// each host name of a gateway.
 pub(crate) fn websites(spec: &Spec, status: &Status) -> Vec<String> {
     let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
     let find = |user: &ServiceName, used: &ServiceRef| spec.find_service(used, user.namespace()).ok().cloned();
     let used = units.flat_map(|(user, unit)| unit.peers().into_iter().filter_map(move |used| find(user, &used)));
-    let used: BTreeSet<ServiceName> = used.collect();
+    let routed = spec.gateways().flat_map(|(user, gateway)| {
+        gateway.services().into_iter().filter_map(move |to| find(user, &to.clone().into()))
+    });
+    let used: BTreeSet<ServiceName> = used.chain(routed).collect();
+    let gateway_of = |name: &ServiceName| spec.services.get(name)?.gateway.as_deref();
     let address = |service: &ServiceStatus| {
         let replica = service.replicas.iter().find(|replica| replica.state == ReplicaState::Healthy)?;
-        let port = replica.ports.get("http")?;
+        let (scheme, port) = ["https", "http"].into_iter().find_map(|scheme| {
+            let is_meant = scheme == "http" || gateway_of(&service.name).is_some();
+            Some((scheme, *replica.ports.get(scheme).filter(|_| is_meant)?))
+        })?;
         let node = status.nodes.iter().find(|node| replica.node.as_ref() == Some(&node.name))?;
-        Some(format!("{}: http://{}:{port}/", service.name, node.address.as_ref()?))
+        let (name, address) = (&service.name, node.address.as_ref()?);
+        let hosts = gateway_of(name).map(Gateway::hosts).unwrap_or_default();
+        if hosts.is_empty() {
+            return Some(vec![format!("{name}: {scheme}://{address}:{port}/")]);
+        }
+        let line = |host: &str| match host.replace('*', "www") {
+            host if host.rsplit('.').next() == Some("localhost") => format!("{name}: {scheme}://{host}:{port}/"),
+            host => format!("{name}: curl -k --connect-to ::{address}: {scheme}://{host}:{port}/"),
+        };
+        Some(hosts.into_iter().take(5).map(line).collect())
     };
-    status.services.iter().filter(|service| !used.contains(&service.name)).filter_map(address).collect()
+    status.services.iter().filter(|service| !used.contains(&service.name)).filter_map(address).flatten().collect()
 }
 
 #[cfg(test)]

@@ -46,6 +46,9 @@ pub(super) async fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(),
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
     spec.with_namespaces().map_err(|same| Failure::new(ErrorCode::InvalidSpec, same.to_string()))?;
+    if app.extras.is_local {
+        spec.make_gateways_local();
+    }
     let Some(declaration) = &request.declaration else {
         // A client may send the spec in force back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.

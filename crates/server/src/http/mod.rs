@@ -85,5 +85,6 @@ pub(crate) use compute_limit::ComputeLimit;
 pub(crate) use failure::Failure;
 pub(crate) use parse_memory::ParseMemory;
 pub(crate) use router::router;
+pub(crate) use secrets::set_own_secret;
 pub(crate) use serve::serve;
 pub(crate) use transport::HttpTransport;

@@ -76,6 +76,14 @@ pub(crate) async fn set(
     Ok(Json(SecretAnswer { schema: SCHEMA, version, changed: true, services, kept }))
 }
 
+/// Sets a secret without a namespace that the servers keep for themselves. `by` says for what.
+pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, by: &str) -> Result<(), Failure> {
+    let id = SecretId { namespace: None, name };
+    let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
+    let step = SecretStep::Set { id, sealed, by: by.into() };
+    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
+}
+
 /// Refuses a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must
 /// not use up the space for secrets in the cluster.
 fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), Failure> {

@@ -208,6 +208,12 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
             format!("a server is silent, or runs an earlier version that cannot read the root of base {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
+    if let Some((name, _)) = spec.gateways().next()
+        && !app.all_know(icefield_cluster::state::GATEWAYS).await
+    {
+        let message = format!("a server is silent, or runs an earlier version that cannot read the gateway {name}");
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    }
     let is_measured = |service: &icefield_spec::Service| service.metrics.is_some() || !service.objectives.is_empty();
     if spec.push.is_some() || spec.telemetry.is_some() || spec.services.values().any(is_measured) {
         super::declarations::check_side_by_side(app).await?;

@@ -57,7 +57,7 @@ async fn send(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), 
     match receiver {
         AlertReceiver::Webhook { endpoint } => app.monitoring.outside.post(app, endpoint, &endpoint.url, json).await,
         AlertReceiver::Email(email) => mail(app, email, alert).await,
-        AlertReceiver::Command { command } => run(&app.extras.alert_programs, command, &json).await,
+        AlertReceiver::Command { command } => run_program(&app.extras.alert_programs, command, &json).await,
     }
 }
 
@@ -92,11 +92,11 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Out
 }
 
 /// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
-async fn run(folders: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), OutsideError> {
+pub(crate) async fn run_program(folders: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), OutsideError> {
     let (name, arguments) = command.split_first().ok_or_else(|| OutsideError::other("the command is empty"))?;
     let program = folders.iter().map(|folder| folder.join(name)).find(|path| !name.contains('/') && path.is_file());
     let program = program.ok_or_else(|| {
-        OutsideError::other(format!("{name} is not among the programs for alerts on the leading server"))
+        OutsideError::other(format!("{name} is not among the programs for this purpose on the leading server"))
     })?;
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);

@@ -26,6 +26,7 @@ use icefield_raft::Leader;
 use icefield_spec::{Name, ServiceName};
 use tokio::sync::Semaphore;
 
+pub(crate) use self::deliver::run_program;
 pub(crate) use self::outside::{Outside, OutsideError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
@@ -115,7 +116,7 @@ pub(crate) fn now(app: &App) -> u32 {
 }
 
 /// Adds an event. Returns false if the servers have not agreed on it.
-async fn add_event(app: &App, kind: EventKind, subject: String, message: String) -> bool {
+pub(crate) async fn add_event(app: &App, kind: EventKind, subject: String, message: String) -> bool {
     let notes = vec![(kind, subject, Line::from(message).into())];
     app.group.propose(Command::Note { at: app.clock.now(), notes }).await.is_ok()
 }

@@ -32,6 +32,7 @@ impl<'a> Check<'a> {
         self.affinity(&path, name, &service.rules);
         self.update(&path, service);
         self.monitoring(&path, service);
+        self.gateway(&path, name, service);
     }
 
     /// Reports settings that do not fit a daemon, whose replicas depend on the nodes alone.

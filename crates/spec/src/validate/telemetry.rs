@@ -80,17 +80,19 @@ impl Check<'_> {
         }
     }
 
-    /// Refuses a spec that would hand the host key of the git endpoints to a program or to another server.
+    /// Refuses a spec that would hand a key of the servers to a program or to another server.
     fn reserved_secret(&mut self) {
         let spec = self.spec;
-        let services =
-            spec.services.values().filter(|service| service.namespace.is_none()).map(|service| &service.unit);
-        let units = services.chain(spec.jobs.values().filter(|job| job.namespace.is_none()).map(|job| &job.unit));
+        let services = spec.services.values().filter(|service| service.namespace.is_none());
+        let gateways = services.clone().flat_map(|service| &service.gateway).flat_map(|own| own.secret_names());
+        let jobs = spec.jobs.values().filter(|job| job.namespace.is_none()).map(|job| &job.unit);
+        let units = services.map(|service| &service.unit).chain(jobs).flat_map(|unit| unit.secret_names());
         let sinks =
             spec.log_sinks.values().filter(|sink| sink.namespace.is_none()).flat_map(|sink| sink.secret_names());
         let own = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets()).cloned();
-        if units.flat_map(|unit| unit.secret_names()).chain(sinks).chain(own).any(|name| name == GIT_HOST_KEY) {
-            self.report("cluster", format!("the secret {GIT_HOST_KEY} belongs to the servers, and cannot be used"));
+        let is_reserved = |name: &Name| *name == GIT_HOST_KEY || name.as_str().starts_with(crate::Acme::SECRET);
+        if let Some(name) = units.chain(gateways).chain(sinks).chain(own).find(is_reserved) {
+            self.report("cluster", format!("the secret {name} belongs to the servers, and cannot be used"));
         }
     }
 

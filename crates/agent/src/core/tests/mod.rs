@@ -48,6 +48,7 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
         log_sinks: BTreeMap::new(),
+        gateways: BTreeMap::new(),
     };
     for (id, unit) in replicas {
         let id: ReplicaId = id.parse().unwrap();

@@ -258,7 +258,10 @@ async fn without_a_systemd_it_is_said() {
     fixture.want(1, &[("db/0", &unit)]);
     fixture.start_with(config(&fixture, SystemdConfig::user(fixture.path("nothing")))).await;
     let beat = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await;
-    assert_eq!(crate::fixture::plain_drivers(&beat), ["exec", "package", "nix", "user:*", "groups", "capabilities"]);
+    assert_eq!(
+        crate::fixture::plain_drivers(&beat),
+        ["exec", "package", "nix", "gateway", "user:*", "groups", "capabilities"]
+    );
     let message = beat.message.unwrap_or_default();
     assert!(message.contains("no service runs under systemd here (--systemd user)"), "{message}");
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;

@@ -136,8 +136,21 @@ impl State {
         part: Option<&DeclarationName>,
     ) -> Result<ResolvedSpec, Vec<MissingSecret>> {
         self.scales.fill_in(&mut spec);
-        let missing = self.fill_in_secrets(&mut spec, namespaces, part);
+        let mut missing = self.fill_in_secrets(&mut spec, namespaces, part);
+        missing.extend(self.missing_of_gateways(&spec));
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }
+    }
+
+    /// Returns the missing secrets of the gateways that `spec` adds or changes. One that was removed by force stops no other change.
+    fn missing_of_gateways(&self, spec: &Spec) -> Vec<MissingSecret> {
+        let mut missing = Vec::new();
+        for (name, service) in &spec.services {
+            let Some(names) = service.gateway.as_ref().map(|gateway| gateway.secret_names()) else { continue };
+            let before = self.spec.as_ref().and_then(|spec| spec.services.get(name)?.gateway.as_ref());
+            let added = before.map_or_else(|| names.clone(), |before| &names - &before.secret_names());
+            missing.extend(self.secrets.newest_of(added, &format!("gateway {name}"), service.namespace.as_ref()).1);
+        }
+        by_secret(missing)
     }
 
     fn fill_in_secrets(
@@ -217,7 +230,7 @@ impl State {
             .chain(jobs)
             .chain(sinks)
             .filter(|(_, namespace, secrets)| **namespace == id.namespace && secrets.contains_key(&id.name));
-        uses.map(|(name, ..)| name.clone()).collect()
+        uses.map(|(name, ..)| name.clone()).chain(self.gateways_with(id)).collect()
     }
 
     /// Returns the users of a secret that get a new version at once, and those that keep theirs until the next apply.

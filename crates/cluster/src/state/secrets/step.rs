@@ -144,12 +144,14 @@ impl State {
         let number = secrets.last;
         let record = secrets.records.entry(id.clone()).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
         record.versions.insert(number, Version { sealed, set: at, by });
+        let effect = self.effect_on_gateways(&id);
         let (now, later) = self.takers_of(&id);
         let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
         self.log(at, EventDetails::Secret(event));
+        self.refresh(&self.gateway_nodes(None));
         let Some(spec) = self.spec_with_newest() else {
             self.forget_versions();
-            return Ok(Effect::Noted);
+            return Ok(effect);
         };
         let before = self.spec.clone();
         let events = self.take_up(version, at, spec);
@@ -168,7 +170,12 @@ impl State {
         }
         Arc::make_mut(&mut self.secrets).records.remove(id);
         self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));
-        Ok(Effect::Noted)
+        self.refresh(&self.gateway_nodes(None));
+        Ok(self.effect_on_gateways(id))
+    }
+
+    fn effect_on_gateways(&self, id: &SecretId) -> Effect {
+        if self.gateways_with(id).is_empty() { Effect::Noted } else { Effect::Basis }
     }
 
     /// Returns the authorities with these sealed private keys. Returns `None` if they stay as they are, because there
@@ -215,6 +222,7 @@ impl State {
         let servers = record.granted.iter().map(|(server, grant)| (server.clone(), grant.public.clone()));
         secrets.servers = servers.collect();
         secrets.key = Some(record);
+        self.refresh(&self.gateway_nodes(None));
         let event = if before.is_none() { SecretEvent::KeyCreated } else { SecretEvent::KeyReplaced };
         self.log(at, EventDetails::Secret(event));
         Ok(Effect::Noted)

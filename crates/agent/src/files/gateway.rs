@@ -1,0 +1,36 @@
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use icefield_api::SecretValue;
+use icefield_plan::PlannedGateway;
+use icefield_spec::{FileMode, Name, ProxyConfig, ServiceName};
+use zeroize::Zeroizing;
+
+use super::RenderedFile;
+use crate::driver::{DriverHost, NotStarted};
+
+/// Returns the file in `folder` that the proxy of the gateway `name` follows. The proxy notices changes by itself.
+pub(crate) fn proxy_config(
+    (name, planned): (&ServiceName, &PlannedGateway),
+    values: &BTreeMap<Name, SecretValue>,
+    host: &DriverHost,
+    folder: &Path,
+) -> Result<RenderedFile, NotStarted> {
+    let text = |secret: Name| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
+    let issued = planned.gateway.acme(name).and_then(|(_, secret)| values.get(&secret));
+    let config = ProxyConfig {
+        gateway: Arc::clone(&planned.gateway),
+        secrets: planned.gateway.secret_names().into_iter().filter_map(text).collect(),
+        issued: issued.and_then(|value| serde_json::from_slice(value.reveal()).ok()).unwrap_or_default(),
+        program: host.shim.first().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default(),
+        version: host.program.as_ref().map(|program| program.version.clone()).unwrap_or_default(),
+    };
+    Ok(RenderedFile {
+        path: folder.join(ProxyConfig::FILE),
+        content: Zeroizing::new(serde_json::to_vec(&config).map_err(NotStarted::for_good)?),
+        mode: FileMode::SECRET.bits(),
+        is_mounted: false,
+        reload: None,
+    })
+}

@@ -1,0 +1,34 @@
+use std::path::PathBuf;
+
+use clap::Args;
+use icefield_proxy::{ListeningPort, ProxyFiles};
+
+use crate::command_error::CommandError;
+use crate::{daemon, open_files};
+
+/// Runs the proxy of a gateway for an agent
+#[derive(Debug, Args)]
+pub(crate) struct ProxyArgs {
+    /// The file with the routes
+    config: PathBuf,
+    /// The folder with the endpoints of the services
+    endpoints: PathBuf,
+    /// The node's address. Without it, this is the worker of another proxy
+    address: Option<String>,
+    /// The ports, like https=443/tcp
+    ports: Vec<ListeningPort>,
+}
+
+pub(crate) fn run(arguments: ProxyArgs) -> Result<u8, CommandError> {
+    daemon::log_to_stderr();
+    open_files::allow_many_files();
+    let files = ProxyFiles { config: arguments.config, endpoints: arguments.endpoints };
+    match arguments.address {
+        Some(address) => {
+            let worker = vec!["proxy".into(), files.config.clone().into(), files.endpoints.clone().into()];
+            icefield_proxy::supervise(&files, &address, &arguments.ports, worker)?;
+        }
+        None => icefield_proxy::work(&files, std::io::stdout())?,
+    }
+    Ok(0)
+}

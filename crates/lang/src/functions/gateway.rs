@@ -1,0 +1,209 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_spec::{
+    Acme, AcmeChallenge, Bytes, Cpu, Gateway, GatewayTls, Health, Millis, Name, Port, Probe, Rules, Run, Service, Unit,
+    Update,
+};
+
+use super::log_sink::plain_command;
+use super::route::{AnyRoute, ranges};
+use super::{Function, Outcome, rule, steering};
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::component::Component;
+use crate::declarations::Declared;
+use crate::docs::{FunctionDoc, optional, positional, required};
+
+pub(crate) static GATEWAY: Function = Function {
+    doc: FunctionDoc {
+        name: "gateway",
+        summary: "Declares the way in for visitors: a proxy on some nodes that leads requests to services. It is a service itself, \
+                  with a status and logs.",
+        parameters: &[
+            positional("name", "\"public\"", "Its name: a-z, 0-9 and '-'."),
+            required(
+                "routes",
+                "[route(\"shop.example.com\", to = \"front\")]",
+                "Its routes. The most specific one takes a request.",
+            ),
+            optional(
+                "on",
+                "{\"zone\": \"a\"}",
+                "{}",
+                "The labels of the nodes that run it, like require of a service.",
+            ),
+            optional(
+                "tls",
+                "acme(\"ops@example.com\")",
+                "None",
+                "Its certificates: acme(), \"self-signed\", or a secret() or several with a chain and its key as PEM.",
+            ),
+            optional("http", "8080", "80", "The port for HTTP: a number or dynamic()."),
+            optional("https", "8443", "443", "The port for HTTPS, if there is tls."),
+            optional("allow_http", "True", "False", "True to serve requests without TLS instead of redirecting them."),
+            optional(
+                "trusted_proxies",
+                "[\"10.0.0.0/24\"]",
+                "[]",
+                "The load balancers in front of it, whose X-Forwarded-For and X-Forwarded-Proto count.",
+            ),
+            optional(
+                "connections",
+                "20000",
+                "5000",
+                "The most connections on each node. One client gets a quarter of them.",
+            ),
+            optional(
+                "access_log",
+                "False",
+                "True",
+                "True to write a line for each request, which `icefield logs` shows.",
+            ),
+            optional("cpu", "1", "\"100m\"", "The processor time that is reserved on each node."),
+            optional("memory", "\"1GiB\"", "\"256MiB\"", "The memory on each node, which is also its limit."),
+            rule::TOLERATE,
+            steering::PRIORITY,
+            steering::NAMESPACE,
+        ],
+        example: "gateway(\"public\",\n    routes = [route(\"shop.example.com\", to = \"front\")],\n    tls = acme(\"ops@example.com\"),\n)",
+    },
+    call: |call| {
+        let name = call.field("name", |arg| arg.name());
+        let (gateway, ports) = routes_and_ports(call);
+        let cpu = call.field_or("cpu", Cpu::from_millis(100), |arg| arg.cpu());
+        let memory = call.field_or("memory", Bytes::new(256 << 20), |arg| arg.bytes());
+        let port = ports.get_key_value(Gateway::HTTP).map(|(name, _)| name.clone());
+        // Nobody finds a gateway by discovery, so waiting for that would only make a restart longer.
+        let (health, drain) = (port.map(|port| Health::new(Probe::Tcp { port })), Millis::new(0));
+        let unit = Unit { ports, health, drain, ..Unit::new(Run::Gateway {}, cpu, memory) };
+        let service = Service {
+            daemon: true,
+            namespace: steering::namespace(call),
+            priority: steering::priority(call),
+            rules: Rules {
+                require: call.field_or("on", BTreeMap::new(), super::condition::require),
+                ..rule::rules(call)
+            },
+            update: Update { deadline: Update::default().deadline_for(&unit), ..Update::default() },
+            gateway: Some(Arc::new(gateway)),
+            ..Service::new(0, unit)
+        };
+        call.session.declarations.borrow_mut().insert(call, name, Declared::Service(Box::new(service)));
+        Outcome::Nothing
+    },
+};
+
+pub(crate) static ACME: Function = Function {
+    doc: FunctionDoc {
+        name: "acme",
+        summary: "Certificates for the host names of a gateway from Let's Encrypt or another authority, whose terms you accept by \
+                  this. The cluster orders, shares and renews them.",
+        parameters: &[
+            positional("email", "\"ops@example.com\"", "The address that the authority may write to."),
+            optional(
+                "challenge",
+                "\"tls-alpn\"",
+                "\"http\"",
+                "The proof that a name is yours: \"http\" on port 80, \"tls-alpn\" on port 443, or a command() in \
+                 /etc/icefield/dns on the servers that sets a DNS record.",
+            ),
+            optional(
+                "directory",
+                "\"https://ca.example.org/directory\"",
+                "None",
+                "The URL of another authority's directory.",
+            ),
+        ],
+        example: "tls = acme(\"ops@example.com\")",
+    },
+    call: |call| {
+        let email = call.field("email", |arg| arg.text());
+        let challenge = call.field_or("challenge", AcmeChallenge::Http, challenge);
+        let directory = call.field_or("directory", Acme::LETS_ENCRYPT.into(), |arg| arg.text());
+        let acme = email.filter(|_| call.broken.is_empty()).map(|email| Acme { email, directory, challenge });
+        Outcome::component(acme.map(Component::Acme))
+    },
+};
+
+/// Reads the routes and certificates of a gateway, and the ports that they need.
+fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) {
+    let mut gateway = Gateway {
+        tls: call.field("tls", tls),
+        allow_http: call.field_or("allow_http", false, |arg| arg.flag()),
+        trusted_proxies: call.field_or("trusted_proxies", Vec::new(), ranges),
+        connections: call.field_or("connections", Gateway::CONNECTIONS, |arg| arg.whole(4, 1_000_000)),
+        access_log: call.field_or("access_log", true, |arg| arg.flag()),
+        ..Gateway::default()
+    };
+    let mut ports = BTreeMap::new();
+    for route in call.field_or("routes", Vec::new(), routes) {
+        match route {
+            AnyRoute::Http(route) => gateway.routes.push(*route),
+            AnyRoute::Stream { name, port, route } => {
+                ports.insert(name.clone(), port);
+                gateway.streams.insert(name, route);
+            }
+        }
+    }
+    let has_routes = !gateway.routes.is_empty();
+    for (name, usual, is_used) in
+        [(Gateway::HTTP, 80, has_routes), (Gateway::HTTPS, 443, has_routes && gateway.tls.is_some())]
+    {
+        let port = call.field_or(name, Port::Tcp(usual), tcp_port);
+        ports.extend(Name::new(name).ok().filter(|_| is_used).map(|name| (name, port)));
+    }
+    (gateway, ports)
+}
+
+fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
+    let routes = arg.items(|item| {
+        item.component("made by route()", |component| match component {
+            Component::Route(route) => Some(route),
+            _ => None,
+        })
+    })?;
+    let mut ports = std::collections::BTreeSet::new();
+    for route in &routes {
+        if let AnyRoute::Stream { name, .. } = route
+            && !ports.insert(name)
+        {
+            return arg.refuse(format!("two routes are for the port {name}"), None);
+        }
+    }
+    Some(routes)
+}
+
+fn tcp_port(arg: &Arg<'_, '_>) -> Option<Port> {
+    match super::port::port(arg)? {
+        Port::Fixed(number) | Port::Tcp(number) => Some(Port::Tcp(number)),
+        Port::Dynamic => Some(Port::Dynamic),
+        Port::Udp(_) => arg.refuse("HTTP needs a port for TCP", None),
+    }
+}
+
+fn tls(arg: &Arg<'_, '_>) -> Option<GatewayTls> {
+    if arg.value().unpack_str().is_some() {
+        return arg.choice(&[("self-signed", ())]).map(|()| GatewayTls::SelfSigned {});
+    }
+    if arg.is_list() {
+        let secrets = arg.items(|item| item.component("made by secret()", super::secret::secret))?;
+        return Some(GatewayTls::Secrets { secrets });
+    }
+    arg.component("made by acme() or secret(), or \"self-signed\"", |component| match component {
+        Component::Acme(acme) => Some(GatewayTls::Acme(acme)),
+        Component::Secret(secret) => Some(GatewayTls::Secrets { secrets: vec![secret] }),
+        _ => None,
+    })
+}
+
+fn challenge(arg: &Arg<'_, '_>) -> Option<AcmeChallenge> {
+    if arg.value().unpack_str().is_some() {
+        let is_http = arg.choice(&[("http", true), ("tls-alpn", false)])?;
+        return Some(if is_http { AcmeChallenge::Http } else { AcmeChallenge::TlsAlpn });
+    }
+    arg.component("\"http\", \"tls-alpn\" or command([\"program\"])", |component| match component {
+        Component::Health(health) => plain_command(health).map(AcmeChallenge::Dns),
+        _ => None,
+    })
+}

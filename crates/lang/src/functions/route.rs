@@ -1,0 +1,263 @@
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use icefield_spec::{
+    Backend, IpRange, IpRules, Millis, Name, Page, Port, RateLimit, Route, RouteAction, RouteAuth, StreamRoute,
+};
+
+use super::secret::secret;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::component::Component;
+use crate::docs::{FunctionDoc, optional, positional, required};
+use crate::report::Report;
+
+/// A route of either kind.
+#[derive(Debug, Clone)]
+pub(crate) enum AnyRoute {
+    Http(Box<Route>),
+    /// A route for TCP or UDP, with the gateway's port for it.
+    Stream {
+        name: Name,
+        port: Port,
+        route: StreamRoute,
+    },
+}
+
+pub(crate) static ROUTE: Function = Function {
+    doc: FunctionDoc {
+        name: "route",
+        summary: "Leads the requests for a host and a path, or everything that arrives at a port, from a gateway to a service.",
+        parameters: &[
+            positional(
+                "pattern",
+                "\"shop.example.com/api/*\"",
+                "\"HOST\", \"HOST/PATH\" or \"/PATH\" for any host. A host may begin with \"*.\", and a path may end with \"/*\". Or \
+                 a port: \"5432/tcp\", \"53/udp\".",
+            ),
+            required(
+                "to",
+                "\"web\"",
+                "A service, \"SERVICE:PORT\" unless its port is http or its only one, services with weights like {\"web\": 9, \
+                 \"next\": 1}, redirect() or page().",
+            ),
+            optional("strip", "\"/api\"", "None", "The beginning of the path that the service does not get."),
+            optional(
+                "http2",
+                "True",
+                "False",
+                "True if the service speaks HTTP/2 without TLS. Calls of gRPC use it anyway.",
+            ),
+            optional(
+                "request_headers",
+                "{\"X-Site\": \"shop\"}",
+                "{}",
+                "Headers to set in requests; \"\" removes one.",
+            ),
+            optional("response_headers", "{\"Server\": \"\"}", "{}", "Headers to set in answers; \"\" removes one."),
+            optional("max_body", "\"10MiB\"", "None", "The largest body of a request."),
+            optional("timeout", "\"5s\"", "\"1m\"", "The longest wait for the beginning of an answer."),
+            optional("rate_limit", "\"100/s\"", "None", "The most requests of a client on each node, per s, m or h."),
+            optional("allow", "[\"10.0.0.0/8\"]", "None", "The only addresses that are served."),
+            optional("deny", "[\"203.0.113.7\"]", "[]", "The addresses that are refused."),
+            optional("auth", "basic_auth(secret(\"staff\"))", "None", "The login: basic_auth() or forward_auth()."),
+            optional("compress", "True", "False", "True to compress texts with gzip."),
+            optional(
+                "fallback",
+                "page(\"Back soon\")",
+                "None",
+                "The page that is shown while no replica can be reached.",
+            ),
+        ],
+        example: "route(\"shop.example.com/api/*\", to = \"api\", strip = \"/api\", rate_limit = \"100/s\")",
+    },
+    call: |call| {
+        let pattern = call.field("pattern", |arg| Some((arg.text()?, stream_port(arg)?)));
+        let to = call.field("to", action);
+        let clients = IpRules { allow: call.field("allow", ranges), deny: call.field_or("deny", Vec::new(), ranges) };
+        let route = pattern.zip(to).and_then(|((pattern, port), to)| match port {
+            Some((name, port)) => stream(call, to, clients).map(|route| AnyRoute::Stream { name, port, route }),
+            None => Some(AnyRoute::Http(Box::new(with_options(call, Route { clients, ..Route::new(&pattern, to) })))),
+        });
+        Outcome::component(route.filter(|_| call.broken.is_empty()).map(Component::Route))
+    },
+};
+
+pub(crate) static REDIRECT: Function = Function {
+    doc: FunctionDoc {
+        name: "redirect",
+        summary: "Sends the clients of a route elsewhere.",
+        parameters: &[
+            positional(
+                "url",
+                "\"https://example.com\"",
+                "The target. One without a path gets the request's path and query.",
+            ),
+            optional("status", "302", "308", "The status: 301, 302, 303, 307 or 308."),
+        ],
+        example: "route(\"www.example.com\", to = redirect(\"https://example.com\"))",
+    },
+    call: |call| {
+        let url = call.field("url", |arg| arg.text());
+        let status = call.field_or("status", 308, |arg| arg.whole(301, 308));
+        Outcome::component(url.map(|url| Component::Answer(RouteAction::Redirect { url, status })))
+    },
+};
+
+pub(crate) static PAGE: Function = Function {
+    doc: FunctionDoc {
+        name: "page",
+        summary: "A fixed answer of a route, for example during maintenance.",
+        parameters: &[
+            positional(
+                "text",
+                "\"<h1>Back soon</h1>\"",
+                "The body: HTML if it begins with \"<\", otherwise plain text.",
+            ),
+            optional("status", "200", "503", "The status."),
+        ],
+        example: "route(\"shop.example.com\", to = page(\"<h1>Back soon</h1>\"))",
+    },
+    call: |call| {
+        let text = call.field("text", |arg| arg.text());
+        let status = call.field_or("status", 503, |arg| arg.whole(200, 599));
+        Outcome::component(text.map(|text| Component::Answer(RouteAction::Page(Page { status, text }))))
+    },
+};
+
+pub(crate) static BASIC_AUTH: Function = Function {
+    doc: FunctionDoc {
+        name: "basic_auth",
+        summary: "Asks the clients of a route for a name and a password. The service gets the name as X-Forwarded-User.",
+        parameters: &[positional("users", "secret(\"staff\")", "The secret with a line USER:PASSWORD for each user.")],
+        example: "route(\"shop.example.com/admin/*\", to = \"web\", auth = basic_auth(secret(\"staff\")))",
+    },
+    call: |call| {
+        let secret = call.field("users", |arg| arg.component("made by secret()", secret));
+        Outcome::component(secret.map(|secret| Component::Auth(RouteAuth::Basic { secret })))
+    },
+};
+
+pub(crate) static FORWARD_AUTH: Function = Function {
+    doc: FunctionDoc {
+        name: "forward_auth",
+        summary: "Lets a service judge each request of a route by its headers. Unless it answers with 2xx, the client gets that answer.",
+        parameters: &[
+            positional("service", "\"login\"", "The service, or \"SERVICE:PORT\"."),
+            optional(
+                "path",
+                "\"/check\"",
+                "\"/\"",
+                "The path that is asked for, with X-Forwarded-Method and X-Forwarded-Uri.",
+            ),
+            optional(
+                "headers",
+                "[\"X-User\"]",
+                "[]",
+                "The headers of its answer that the request gets. Clients cannot set them.",
+            ),
+        ],
+        example: "route(\"shop.example.com\", to = \"web\", auth = forward_auth(\"login\", headers = [\"X-User\"]))",
+    },
+    call: |call| {
+        let to = call.field("service", |arg| backend(arg, &arg.text()?, 1));
+        let path = call.field_or("path", "/".into(), |arg| arg.text());
+        let headers = call.field_or("headers", Vec::new(), |arg| arg.items(|item| item.text()));
+        Outcome::component(to.map(|to| Component::Auth(RouteAuth::Forward { to, path, headers })))
+    },
+};
+
+/// Reads a pattern like `53/udp` as a port with a name. Returns `Some(None)` for a pattern of HTTP.
+fn stream_port(arg: &Arg<'_, '_>) -> Option<Option<(Name, Port)>> {
+    let text = arg.text()?;
+    let parts = text.split_once('/').filter(|(number, _)| number.parse::<u64>().is_ok());
+    let Some((_, protocol)) = parts else { return Some(None) };
+    let port = super::port::port(arg)?;
+    Some(Some((arg.as_name(&format!("{protocol}-{}", port.number()?))?, port)))
+}
+
+fn stream(call: &mut Call<'_, '_>, to: RouteAction, clients: IpRules) -> Option<StreamRoute> {
+    match to {
+        RouteAction::Forward(to) if !call.is_given_besides(&["pattern", "to", "allow", "deny"]) => {
+            Some(StreamRoute { to, clients })
+        }
+        _ => {
+            let message = "a route for a port leads to services, and has no options but allow and deny";
+            call.session.report(Report::new(call.location(call.step("pattern")), message));
+            None
+        }
+    }
+}
+
+fn with_options(call: &mut Call<'_, '_>, route: Route) -> Route {
+    let headers = |arg: &Arg<'_, '_>| Some(arg.entries(|_, value| value.text())?.into_iter().collect());
+    Route {
+        strip: call.field("strip", |arg| arg.text()),
+        http2: call.field_or("http2", false, |arg| arg.flag()),
+        request_headers: call.field_or("request_headers", BTreeMap::new(), headers),
+        response_headers: call.field_or("response_headers", BTreeMap::new(), headers),
+        max_body: call.field("max_body", |arg| arg.size()),
+        timeout: call.field("timeout", |arg| arg.millis()),
+        rate_limit: call.field("rate_limit", rate),
+        auth: call.field("auth", |arg| {
+            arg.component("made by basic_auth() or forward_auth()", |component| match component {
+                Component::Auth(auth) => Some(auth),
+                _ => None,
+            })
+        }),
+        compress: call.field_or("compress", false, |arg| arg.flag()),
+        fallback: call.field("fallback", |arg| {
+            arg.component("made by page()", |component| match component {
+                Component::Answer(RouteAction::Page(page)) => Some(page),
+                _ => None,
+            })
+        }),
+        ..route
+    }
+}
+
+fn action(arg: &Arg<'_, '_>) -> Option<RouteAction> {
+    if let Some(text) = arg.value().unpack_str() {
+        return Some(RouteAction::Forward(vec![backend(arg, text, 1)?]));
+    }
+    if arg.value().get_type() == "dict" {
+        let weighted = arg.entries(|name, weight| backend(weight, name, weight.whole(0, 10_000)?))?;
+        return Some(RouteAction::Forward(weighted.into_iter().map(|(_, backend)| backend).collect()));
+    }
+    arg.component("the name of a service, services with weights, redirect() or page()", |component| match component {
+        Component::Answer(action) => Some(action),
+        _ => None,
+    })
+}
+
+/// Reads `SERVICE` or `SERVICE:PORT`.
+fn backend(arg: &Arg<'_, '_>, text: &str, weight: u16) -> Option<Backend> {
+    let (service, port) = match text.split_once(':') {
+        Some((service, port)) => (service, Some(arg.as_name(port)?)),
+        None => (text, None),
+    };
+    Some(Backend { service: arg.as_service_name(service)?, port, weight })
+}
+
+fn rate(arg: &Arg<'_, '_>) -> Option<RateLimit> {
+    let read = |text: &str| {
+        let (requests, unit) = text.split_once('/')?;
+        let (_, per) = [("s", 1_000), ("m", 60_000), ("h", 3_600_000)].into_iter().find(|(name, _)| *name == unit)?;
+        Some(RateLimit { requests: requests.parse().ok()?, per: Millis::new(per) })
+    };
+    read(&arg.text()?).or_else(|| arg.refuse("a rate is written like \"100/s\", \"20/m\" or \"5/h\"", None))
+}
+
+/// Reads a list of addresses and networks.
+pub(super) fn ranges(arg: &Arg<'_, '_>) -> Option<Vec<IpRange>> {
+    arg.items(|item| {
+        let text = item.text()?;
+        if text.to_ascii_lowercase().starts_with("::ffff:") {
+            return item
+                .refuse("clients with IPv4 are known by their IPv4 address", "leave out \"::ffff:\"".to_owned());
+        }
+        let range = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpRange::from));
+        range.or_else(|| item.refuse("this is not an address, or a network like \"10.0.0.0/8\"", None))
+    })
+}

@@ -1,0 +1,57 @@
+//! The access log. A slow reader of it loses lines, and holds up no request.
+
+use std::fmt::{self, Write as _};
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::lock;
+
+/// The most text that waits to be written, in bytes.
+const CAPACITY: usize = 2 << 20;
+
+#[derive(Clone)]
+pub(crate) struct AccessLog {
+    waiting: Arc<Mutex<Waiting>>,
+    output: Arc<Mutex<dyn Write + Send>>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    text: String,
+    lost: u64,
+}
+
+impl AccessLog {
+    /// Starts the thread that writes to `output`.
+    pub(crate) fn start(output: impl Write + Send + 'static) -> io::Result<Self> {
+        let log = Self { waiting: Arc::default(), output: Arc::new(Mutex::new(output)) };
+        let writer = log.clone();
+        std::thread::Builder::new().name("access-log".into()).spawn(move || {
+            loop {
+                std::thread::sleep(Duration::from_millis(100));
+                writer.flush();
+            }
+        })?;
+        Ok(log)
+    }
+
+    pub(crate) fn add(&self, line: fmt::Arguments<'_>) {
+        let mut waiting = lock(&self.waiting);
+        if waiting.text.len() > CAPACITY {
+            waiting.lost += 1;
+        } else {
+            let _ = writeln!(waiting.text, "{line}");
+        }
+    }
+
+    pub(crate) fn flush(&self) {
+        let mut output = lock(&self.output);
+        let Waiting { text, lost } = std::mem::take(&mut *lock(&self.waiting));
+        // There is no other place to tell of a failure.
+        let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+        if lost > 0 {
+            tracing::warn!("{lost} lines of the access log were left out");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The certificates of a gateway, and the choice of one for a handshake.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::Arc;
+use std::{fmt, fs};
+
+use icefield_spec::{GatewayTls, ProxyConfig};
+use rcgen::{CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPair};
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio_rustls::TlsAcceptor;
+use x509_parser::extensions::GeneralName;
+
+use crate::table::CurrentTable;
+
+/// The protocol of TLS-ALPN-01 (RFC 8737).
+pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
+/// The file in the working folder with the self-signed certificate. A browser that has accepted it need not ask after each start.
+const SELF_SIGNED: &str = "self-signed.pem";
+
+/// The certificates of one configuration, and its answers to challenges.
+#[derive(Default)]
+pub(crate) struct Certificates {
+    /// The certificates by host name, a wildcard's without its `*`.
+    by_name: HashMap<String, Arc<Certificate>>,
+    /// The certificate for all other names.
+    self_signed: Option<Arc<CertifiedKey>>,
+    tls_challenges: HashMap<String, Arc<CertifiedKey>>,
+    /// The answers for HTTP-01, by token.
+    pub(crate) http_challenges: BTreeMap<String, String>,
+}
+
+struct Certificate {
+    key: Arc<CertifiedKey>,
+    names: Vec<String>,
+    /// The end of its validity, in seconds since 1970.
+    ends: i64,
+    is_valid: bool,
+}
+
+/// The reason why a text is of no use as a certificate. It has nothing of the text, which may hold a key.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("it has no certificate as PEM")]
+    NoCertificate,
+    #[error("it has no private key as PEM")]
+    NoKey,
+    #[error("its private key does not belong to its first certificate")]
+    OtherKey,
+}
+
+impl Certificates {
+    /// Reads the certificates of `config`, and logs those that are of no use.
+    pub(crate) fn of(config: &ProxyConfig) -> Self {
+        let mut all = Self { http_challenges: config.issued.http.clone(), ..Self::default() };
+        let Some(tls) = &config.gateway.tls else { return all };
+        if let GatewayTls::Secrets { secrets } = tls {
+            for name in secrets {
+                all.add(&format!("the secret {name}"), config.secrets.get(name).map_or("", String::as_str));
+            }
+        }
+        for (host, issued) in &config.issued.certificates {
+            all.add(&format!("the certificate of {host}"), &issued.pem);
+        }
+        let challenges = config.issued.tls_alpn.iter();
+        all.tls_challenges =
+            challenges.filter_map(|(host, digest)| Some((host.clone(), challenge(host, digest)?))).collect();
+        let hosts = config.gateway.hosts().into_iter().filter(|host| all.for_host(host).is_none());
+        all.self_signed = self_signed(std::iter::once("localhost").chain(hosts).map(Into::into).collect());
+        all
+    }
+
+    fn add(&mut self, source: &str, pem: &str) {
+        let certificate = match Certificate::from_pem(pem) {
+            Ok(certificate) => Arc::new(certificate),
+            Err(error) => return tracing::warn!("{source} is not used: {error}"),
+        };
+        if !certificate.is_valid {
+            tracing::warn!("{source} has expired or is not valid yet; clients will refuse it");
+        }
+        for name in &certificate.names {
+            let known =
+                self.by_name.entry(name.trim_start_matches('*').into()).or_insert_with(|| Arc::clone(&certificate));
+            if (known.is_valid, known.ends) < (certificate.is_valid, certificate.ends) {
+                *known = Arc::clone(&certificate);
+            }
+        }
+    }
+
+    fn for_host(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
+        let wildcard = host.find('.').and_then(|dot| self.by_name.get(&host[dot..]));
+        let found = wildcard.into_iter().chain(self.by_name.get(host)).max_by_key(|certificate| certificate.is_valid);
+        found.map(|certificate| &certificate.key)
+    }
+}
+
+impl Certificate {
+    fn from_pem(pem: &str) -> Result<Self, Unusable> {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect();
+        let leaf = chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
+        let (_, leaf) = leaf.ok_or(Unusable::NoCertificate)?;
+        let names =
+            leaf.subject_alternative_name().ok().flatten().into_iter().flat_map(|names| &names.value.general_names);
+        let names = names.filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
+        });
+        let (names, ends, is_valid) =
+            (names.collect(), leaf.validity().not_after.timestamp(), leaf.validity().is_valid());
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Unusable::NoKey)?;
+        let key =
+            CertifiedKey::from_der(chain.clone(), key, &ring::default_provider()).map_err(|_| Unusable::OtherKey)?;
+        Ok(Self { key: Arc::new(key), names, ends, is_valid })
+    }
+}
+
+/// Returns a self-signed certificate for `names`: the saved one if it has them all.
+fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
+    let saved = fs::read_to_string(SELF_SIGNED).ok().and_then(|pem| Certificate::from_pem(&pem).ok());
+    if let Some(saved) = saved.filter(|saved| names.iter().all(|name| saved.names.contains(name))) {
+        return Some(saved.key);
+    }
+    let (key, mut parameters) = (KeyPair::generate().ok()?, CertificateParams::new(names).ok()?);
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, "Icefield gateway (self-signed)");
+    let pem = parameters.self_signed(&key).ok()?.pem() + &key.serialize_pem();
+    let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(SELF_SIGNED);
+    if let Err(error) = file.and_then(|mut file| file.write_all(pem.as_bytes())) {
+        tracing::warn!("the self-signed certificate will change with the next start: {error}");
+    }
+    Some(Certificate::from_pem(&pem).ok()?.key)
+}
+
+/// Returns the certificate that answers a challenge of TLS-ALPN-01.
+fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
+    let (key, mut parameters) = (KeyPair::generate().ok()?, CertificateParams::new([host.to_owned()]).ok()?);
+    parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
+    let chain = vec![parameters.self_signed(&key).ok()?.der().clone()];
+    let signer = ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into())).ok()?;
+    Some(Arc::new(CertifiedKey::new(chain, signer)))
+}
+
+/// Returns the TLS of a gateway, which takes its certificates from the current table.
+pub(crate) fn acceptor(table: CurrentTable) -> Result<TlsAcceptor, rustls::Error> {
+    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
+    let mut config = builder.with_cert_resolver(Arc::new(Resolver(table)));
+    config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), ACME_PROTOCOL.into()];
+    config.ticketer = ring::Ticketer::new()?;
+    Ok(Arc::new(config).into())
+}
+
+struct Resolver(CurrentTable);
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (table, host) = (self.0.get(), hello.server_name().unwrap_or_default());
+        let certificates = &table.certificates;
+        if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_PROTOCOL])) {
+            return certificates.tls_challenges.get(host).cloned();
+        }
+        certificates.for_host(host).or(certificates.self_signed.as_ref()).cloned()
+    }
+}
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pem(name: &str, until: i32) -> (String, String) {
+        let (key, mut parameters) = (KeyPair::generate().unwrap(), CertificateParams::new([name.to_owned()]).unwrap());
+        parameters.not_after = rcgen::date_time_ymd(until, 1, 1);
+        (parameters.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    }
+
+    #[test]
+    fn a_valid_certificate_beats_an_expired_one_and_a_broken_one_is_left_out() {
+        let (expired, wildcard, other) = (pem("www.a.org", 2001), pem("*.a.org", 2999), pem("b.org", 2999));
+        let mut all = Certificates::default();
+        for (certificate, key) in [&expired, &wildcard, &(other.0, expired.1.clone()), &("noise".into(), String::new())]
+        {
+            all.add("a test", &format!("{key}{certificate}"));
+        }
+        let served = |host| all.for_host(host).map(|key| key.cert[0].clone());
+        assert_eq!(served("www.a.org"), CertificateDer::from_pem_slice(wildcard.0.as_bytes()).ok());
+        assert_eq!(["a.org", "x.www.a.org", "b.org"].map(served), [None, None, None]);
+    }
+}

@@ -1,0 +1,86 @@
+//! The check of a client's identity.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Request, Response};
+
+use super::body::{Content, Upload};
+use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
+use super::refusal::Refusal;
+use super::upstream;
+use crate::table::Auth;
+
+/// The names of users by the hash of `USER:PASSWORD`. Comparing hashes takes a time that tells nothing of a password.
+pub(crate) struct Users(HashMap<blake3::Hash, HeaderValue>);
+
+impl Users {
+    /// Reads lines of `USER:PASSWORD`. Comments, lines without a password, and the hashes of htpasswd let nobody in.
+    pub(crate) fn of(text: &str) -> Self {
+        let user = |line: &str| {
+            let (name, password) = line.split_once(':')?;
+            let is_hash = ["$apr1$", "$2y$", "$2a$", "$2b$", "$5$", "$6$", "{SHA}"]
+                .iter()
+                .any(|start| password.starts_with(start));
+            if name.starts_with('#') || password.is_empty() || is_hash {
+                return None;
+            }
+            Some((blake3::hash(line.as_bytes()), HeaderValue::from_bytes(name.as_bytes()).ok()?))
+        };
+        Self(text.lines().filter_map(user).collect())
+    }
+
+    fn find(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        let (scheme, login) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        let login = BASE64.decode(login.trim().as_bytes()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        self.0.get(&blake3::hash(&login)).cloned()
+    }
+}
+
+/// Checks a request, and adds the client's identity to its headers. Returns the answer of a service that refuses it.
+pub(super) async fn check(
+    auth: &Auth,
+    head: &mut Parts,
+    timeout: Duration,
+) -> Result<Option<Response<Content>>, Refusal> {
+    match auth {
+        Auth::Basic(users) => {
+            let user = users.find(&head.headers).ok_or(Refusal::Unauthorized)?;
+            head.headers.remove(AUTHORIZATION);
+            head.headers.insert(FORWARDED_USER, user);
+        }
+        Auth::Forward { balancer, path, headers: given } => {
+            headers::remove_where(&mut head.headers, |name| {
+                given.iter().any(|own| headers::same_name(name, own.as_str()))
+            });
+            let (mut question, ()) = Request::new(()).into_parts();
+            question.headers.clone_from(&head.headers);
+            question.headers.remove(CONTENT_LENGTH);
+            headers::set(&mut question.headers, FORWARDED_METHOD, head.method.as_str());
+            headers::set(
+                &mut question.headers,
+                FORWARDED_URI,
+                head.uri.path_and_query().map_or("/", |target| target.as_str()),
+            );
+            let target = path.parse().map_err(|_| Refusal::BadAnswer)?;
+            let answer = upstream::exchange(
+                balancer,
+                upstream::request_for(question, target, Upload::default(), false)?,
+                timeout,
+            )
+            .await?;
+            if answer.status().is_informational() {
+                return Err(Refusal::BadAnswer);
+            } else if !answer.status().is_success() {
+                return Ok(Some(answer));
+            }
+            for (name, value) in answer.headers().iter().filter(|(name, _)| given.contains(name)) {
+                head.headers.append(name, value.clone());
+            }
+        }
+    }
+    Ok(None)
+}

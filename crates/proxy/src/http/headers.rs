@@ -1,0 +1,193 @@
+//! The headers that a proxy must remove or add.
+
+use std::net::{IpAddr, SocketAddr};
+
+use hyper::HeaderMap;
+use hyper::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
+use icefield_spec::IpRange;
+
+pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(super) const FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
+pub(super) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+pub(super) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(super) const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
+pub(super) const FORWARDED_USER: HeaderName = HeaderName::from_static("x-forwarded-user");
+
+/// The client of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Client {
+    pub(super) address: IpAddr,
+    /// True if it uses TLS.
+    pub(super) is_secure: bool,
+}
+
+impl Client {
+    /// Returns the client behind this one, if this one is a `trusted` proxy. Each proxy appends the address that it saw, so the list is
+    /// true from its end up to the first stranger.
+    pub(super) fn behind(mut self, trusted: &[IpRange], headers: &HeaderMap) -> Self {
+        let is_trusted = |address: IpAddr| trusted.iter().any(|range| range.contains(&address));
+        if !is_trusted(self.address) {
+            return self;
+        }
+        if let Some(scheme) = tokens(headers, &FORWARDED_PROTO).next_back() {
+            self.is_secure = scheme.eq_ignore_ascii_case(b"https");
+        }
+        // Some load balancers add the port.
+        let parse = |text: &str| text.parse::<IpAddr>().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()));
+        let addresses = tokens(headers, &FORWARDED_FOR).rev();
+        for address in addresses.map_while(|text| parse(str::from_utf8(text).ok()?)) {
+            self.address = address.to_canonical();
+            if !is_trusted(self.address) {
+                break;
+            }
+        }
+        self
+    }
+}
+
+/// Returns the entries of a header that is a list.
+pub(super) fn tokens<'h>(
+    headers: &'h HeaderMap,
+    name: &HeaderName,
+) -> impl DoubleEndedIterator<Item = &'h [u8]> + use<'h> {
+    headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .map(<[u8]>::trim_ascii)
+}
+
+/// True if a header that is a list has the entry `token`.
+pub(super) fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+    tokens(headers, name).any(|entry| entry.eq_ignore_ascii_case(token.as_bytes()))
+}
+
+/// Removes the headers whose names satisfy `is_meant`.
+pub(super) fn remove_where(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> bool) {
+    let names: Vec<HeaderName> = headers.keys().filter(|name| is_meant(name.as_str())).cloned().collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
+/// Removes the headers that are about one connection only (RFC 9110, 7.6.1).
+pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let named: Vec<HeaderName> =
+        tokens(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.remove(CONTENT_LENGTH);
+    }
+    for name in named {
+        headers.remove(name);
+    }
+    remove_where(headers, |name| {
+        matches!(
+            name,
+            "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "expect" | "http2-settings"
+        ) || name.starts_with("proxy-")
+    });
+}
+
+/// Turns the headers from a client into those for a replica.
+pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: &HeaderValue) {
+    let has_trailers = has_token(headers, &TE, "trailers");
+    remove_hop_by_hop(headers);
+    // Replicas believe these. CGI reads `_` as `-`, and takes `Proxy` for its own setting (CVE-2016-5385).
+    remove_where(headers, |name| {
+        name == "forwarded"
+            || name == "proxy"
+            || same_name(name, "x-real-ip")
+            || name.get(..12).is_some_and(|start| same_name(start, "x-forwarded-"))
+    });
+    if has_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+    // HTTP/2 may split the cookies, and HTTP/1.1 may not.
+    if headers.get_all(COOKIE).iter().nth(1).is_some() {
+        let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        set(headers, COOKIE, cookies.join(&b"; "[..]));
+    }
+    set(headers, FORWARDED_FOR, client.address.to_string());
+    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if client.is_secure { "https" } else { "http" }));
+    headers.insert(FORWARDED_HOST, host.clone());
+    headers.insert(hyper::header::HOST, host.clone());
+}
+
+/// True if two names in small letters are the same to a server that reads `_` and `.` as `-`, as PHP does.
+pub(super) fn same_name(one: &str, other: &str) -> bool {
+    let dashed = |byte: u8| if byte == b'_' || byte == b'.' { b'-' } else { byte };
+    one.len() == other.len() && one.bytes().map(dashed).eq(other.bytes().map(dashed))
+}
+
+/// Sets a header, or removes it if no header can have the value.
+pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto<HeaderValue>) {
+    match value.try_into() {
+        Ok(value) => headers.insert(name, value),
+        Err(_) => headers.remove(name),
+    };
+}
+
+/// Makes the changes that a route declares. An empty value removes its header.
+pub(super) fn change(headers: &mut HeaderMap, changes: &[(HeaderName, HeaderValue)]) {
+    for (name, value) in changes {
+        remove_where(headers, |other| same_name(other, name.as_str()));
+        if !value.is_empty() {
+            headers.insert(name, value.clone());
+        }
+    }
+}
+
+/// True if the headers ask for a WebSocket, or grant one. No other protocol is allowed: after an upgrade to HTTP/2, a client could send
+/// requests that no route has seen.
+pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
+    has_token(headers, &UPGRADE, "websocket") && has_token(headers, &CONNECTION, "upgrade")
+}
+
+/// Adds the headers for [`is_websocket`].
+pub(super) fn mark_websocket(headers: &mut HeaderMap) {
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(lines: &[(&str, &str)]) -> HeaderMap {
+        lines.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    fn client(address: &str, is_secure: bool) -> Client {
+        Client { address: address.parse().unwrap(), is_secure }
+    }
+
+    #[test]
+    fn only_trusted_proxies_can_name_the_client() {
+        let trusted = ["10.0.0.0/8".parse().unwrap()];
+        let sent = headers(&[
+            ("x-forwarded-for", "10.9.9.9, 192.0.2.1:55"),
+            ("x-forwarded-for", "10.0.0.2"),
+            ("x-forwarded-proto", "https"),
+        ]);
+        assert_eq!(client("10.0.0.1", false).behind(&trusted, &sent), client("192.0.2.1", true));
+        assert_eq!(client("192.0.2.7", false).behind(&trusted, &sent), client("192.0.2.7", false));
+    }
+
+    #[test]
+    fn a_client_can_neither_forge_nor_remove_what_the_gateway_says() {
+        let mut sent = headers(&[
+            ("connection", "x-forwarded-for, x-private"),
+            ("x-private", "1"),
+            ("x_forwarded_user", "admin"),
+            ("x-real-ip", "10.0.0.1"),
+            ("content-length", "4"),
+            ("transfer-encoding", "chunked"),
+            ("cookie", "a=1"),
+            ("cookie", "b=2"),
+        ]);
+        forward(&mut sent, client("192.0.2.1", true), &HeaderValue::from_static("a.org"));
+        let own = [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "https"), ("x-forwarded-host", "a.org")];
+        assert_eq!(sent, headers(&[&own[..], &[("host", "a.org"), ("cookie", "a=1; b=2")]].concat()));
+    }
+}

@@ -1,0 +1,21 @@
+//! HTTP: a request passes `connection`, `request` (the route's rules), and `upstream` (the exchange with a replica).
+//!
+//! No byte of a head is passed on as it came. Each request is parsed and written anew, with one unambiguous length, so a client and a
+//! replica cannot disagree about where it ends.
+
+mod auth;
+mod body;
+mod compress;
+mod connection;
+mod headers;
+mod pool;
+mod refusal;
+mod request;
+mod target;
+mod upstream;
+
+pub(crate) use auth::Users;
+pub(crate) use connection::{serve_plain, serve_tls};
+pub(crate) use pool::Pool;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;

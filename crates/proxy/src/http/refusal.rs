@@ -1,0 +1,77 @@
+//! The answers that the gateway gives by itself.
+
+use std::time::Duration;
+
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::{Response, StatusCode};
+
+use super::body::Content;
+use super::headers::set;
+
+/// The reason why a request gets no answer from a replica. Strangers read its text, so that names nothing inside the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("the request's host, path or body is malformed or ambiguous")]
+    Malformed,
+    #[error("a name and a password are needed")]
+    Unauthorized,
+    #[error("requests from this address are not served")]
+    Forbidden,
+    #[error("there is no route for this host and path")]
+    NoRoute,
+    #[error("the body is too large")]
+    TooLarge,
+    /// The time until the next request is served.
+    #[error("too many requests")]
+    TooMany(Duration),
+    #[error("the service has given no valid answer")]
+    BadAnswer,
+    #[error("the service cannot be reached")]
+    Unreachable,
+    #[error("the service has not answered in time")]
+    Timeout,
+}
+
+impl Refusal {
+    pub(super) fn into_response(self) -> Response<Content> {
+        let status = match self {
+            Self::Malformed => 400,
+            Self::Unauthorized => 401,
+            Self::Forbidden => 403,
+            Self::NoRoute => 404,
+            Self::TooLarge => 413,
+            Self::TooMany(_) => 429,
+            Self::BadAnswer => 502,
+            Self::Unreachable => 503,
+            Self::Timeout => 504,
+        };
+        let mut response = page(status, format!("{self}\n"));
+        match self {
+            Self::Unauthorized => {
+                set(response.headers_mut(), WWW_AUTHENTICATE, "Basic realm=\"Login\", charset=\"UTF-8\"")
+            }
+            Self::TooMany(wait) => set(response.headers_mut(), RETRY_AFTER, wait.as_secs() + 1),
+            _ => {}
+        }
+        response
+    }
+}
+
+/// Returns an answer with a text, which is HTML if it begins with `<`.
+pub(super) fn page(status: u16, text: String) -> Response<Content> {
+    let kind =
+        if text.trim_start().starts_with('<') { "text/html; charset=utf-8" } else { "text/plain; charset=utf-8" };
+    let mut response = Response::new(Content::Fixed(text.into()));
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    if status >= 400 {
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    response
+}
+
+pub(super) fn redirect(status: u16, url: String) -> Response<Content> {
+    let mut response = page(status, String::new());
+    set(response.headers_mut(), LOCATION, url);
+    response
+}

@@ -1,0 +1,248 @@
+//! The way of one request through the rules of its route.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, TRANSFER_ENCODING};
+use hyper::http::uri::Authority;
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
+use icefield_spec::{Bytes, Route, RouteAction};
+
+use super::body::{Content, Download, Upload};
+use super::connection::Connection;
+use super::headers::{self, Client, FORWARDED_PREFIX};
+use super::refusal::{Refusal, page, redirect};
+use super::{auth, compress, target, upstream};
+use crate::limits::Slot;
+use crate::table::{Rule, Table};
+
+/// The path below which an authority asks for the answers of HTTP-01 (RFC 8555, 8.3).
+const ACME_PATH: &str = "/.well-known/acme-challenge/";
+
+/// One request, from its head to the end of its answer. Dropping it writes its line of the access log.
+pub(super) struct Exchange {
+    connection: Arc<Connection>,
+    client: Client,
+    authority: Option<Authority>,
+    /// The request, if it is to be logged.
+    logged: Option<(Method, Uri, Version)>,
+    start: Instant,
+    /// The status of the answer; `None` if the client has not waited for one.
+    status: Option<StatusCode>,
+    replica: Option<SocketAddr>,
+    /// The bytes of the answer's body so far.
+    pub(super) bytes: u64,
+    is_waiting: bool,
+    /// The room that a request over HTTP/2 takes.
+    stream: Option<Slot>,
+}
+
+/// Answers a request.
+pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> Response<Download> {
+    let (table, version) = (connection.proxy.table(), request.version());
+    let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
+    let mut exchange = Exchange {
+        connection,
+        client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
+        authority: target::authority(&request),
+        logged: table.gateway.access_log.then(|| (request.method().clone(), request.uri().clone(), version)),
+        start: Instant::now(),
+        status: None,
+        replica: None,
+        bytes: 0,
+        is_waiting: false,
+        stream: None,
+    };
+    let is_head = request.method() == Method::HEAD;
+    exchange.set_waiting(true);
+    let mut response = exchange.answer(table, request).await.unwrap_or_else(Refusal::into_response);
+    exchange.set_waiting(false);
+    exchange.status = Some(response.status());
+    correct_length(&mut response, is_head);
+    // A replica's version and its own words for the status are not passed on.
+    *response.version_mut() = Version::HTTP_11;
+    response.extensions_mut().clear();
+    if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response.map(|content| Download { content, exchange })
+}
+
+/// Makes the length and the body of an answer agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
+fn correct_length(response: &mut Response<Content>, is_head: bool) {
+    let has_no_body = is_head || response.status() == StatusCode::NOT_MODIFIED;
+    let (is_fixed, length) = (matches!(response.body(), Content::Fixed(_)), response.body().size_hint().exact());
+    if response.status() == StatusCode::NO_CONTENT || response.status().is_informational() {
+        response.headers_mut().remove(CONTENT_LENGTH);
+    } else if let Some(length) =
+        length.filter(|_| is_fixed || !has_no_body && response.headers().contains_key(CONTENT_LENGTH))
+    {
+        headers::set(response.headers_mut(), CONTENT_LENGTH, length);
+    }
+    if is_head && is_fixed {
+        *response.body_mut() = Content::Fixed(bytes::Bytes::new());
+    }
+}
+
+impl Exchange {
+    /// Records progress, and who is to make the next step: a replica, or the client.
+    pub(super) fn set_waiting(&mut self, for_replica: bool) {
+        self.connection.progress.fetch_add(1, Relaxed);
+        match (std::mem::replace(&mut self.is_waiting, for_replica), for_replica) {
+            (false, true) => self.connection.waiting.fetch_add(1, Relaxed),
+            (true, false) => self.connection.waiting.fetch_sub(1, Relaxed),
+            _ => return,
+        };
+    }
+
+    async fn answer(&mut self, table: Arc<Table>, request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
+        if request.version() == Version::HTTP_2 {
+            let stream = self.connection.proxy.streams.take(self.connection.slot.address, &table.gateway);
+            self.stream =
+                Some(stream.filter(|_| !self.connection.is_abusive()).ok_or(Refusal::TooMany(Duration::ZERO))?);
+        }
+        if headers::tokens(request.headers(), &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
+        {
+            return Err(Refusal::Malformed);
+        }
+        let authority =
+            self.authority.as_ref().filter(|_| request.method() != Method::CONNECT).ok_or(Refusal::Malformed)?;
+        let (host, path) = (target::host(authority), request.uri().path());
+        if let Some(answer) =
+            path.strip_prefix(ACME_PATH).and_then(|token| table.certificates.http_challenges.get(token))
+        {
+            return Ok(page(200, answer.clone()));
+        }
+        let lenient = target::lenient_path(path).ok_or(Refusal::Malformed)?;
+        let rule = Arc::clone(table.find(&host, path).ok_or(Refusal::NoRoute)?);
+        if lenient != path && !table.find(&host, &lenient).is_some_and(|other| Arc::ptr_eq(other, &rule)) {
+            return Err(Refusal::Malformed);
+        }
+        if let Some(port) =
+            self.connection.proxy.https_port.filter(|_| !self.client.is_secure && !table.gateway.allow_http)
+        {
+            let port = if port == 443 { String::new() } else { format!(":{port}") };
+            return Ok(redirect(308, format!("https://{host}{port}{}", path_and_query(request.uri()))));
+        }
+        let admitted = self.admit(&table, &rule, &request);
+        // A slow request must not keep all routes of an old table in memory.
+        drop(table);
+        let accepts_gzip =
+            rule.route.compress && request.method() != Method::HEAD && compress::accepts_gzip(request.headers());
+        let answer = match admitted {
+            Ok(()) => self.follow(&rule, request).await,
+            Err(refusal) => Err(refusal),
+        };
+        let mut response = match (answer, &rule.route.fallback) {
+            (Err(Refusal::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
+            (answer, _) => answer.unwrap_or_else(Refusal::into_response),
+        };
+        headers::change(response.headers_mut(), &rule.response_headers);
+        Ok(if rule.route.compress { compress::compress(response, accepts_gzip) } else { response })
+    }
+
+    /// Applies the rules that need nothing but the head. They come before the login, so that the rate also limits guesses of passwords.
+    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Incoming>) -> Result<(), Refusal> {
+        if !rule.route.clients.admit(self.client.address) {
+            return Err(Refusal::Forbidden);
+        }
+        if let Some(limit) = rule.route.rate_limit {
+            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Refusal::TooMany)?;
+        }
+        match rule.route.max_body {
+            Some(most) if request.body().size_hint().lower() > most.get() => Err(Refusal::TooLarge),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the login, and gets the answer from where the route leads.
+    async fn follow(&mut self, rule: &Rule, mut request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
+        let (route, timeout) = (&rule.route, rule.route.timeout.unwrap_or(Route::TIMEOUT).duration());
+        let is_websocket = request.version() == Version::HTTP_11 && headers::is_websocket(request.headers());
+        let websocket = is_websocket.then(|| hyper::upgrade::on(&mut request));
+        let (mut head, body) = request.into_parts();
+        let host =
+            self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok()).ok_or(Refusal::Malformed)?;
+        headers::forward(&mut head.headers, self.client, &host);
+        if let Some(auth) = &rule.auth
+            && let Some(mut refused) = Box::pin(auth::check(auth, &mut head, timeout)).await?
+        {
+            headers::remove_hop_by_hop(refused.headers_mut());
+            return Ok(refused);
+        }
+        let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Refusal::Malformed)?;
+        match &route.to {
+            RouteAction::Page(own) => return Ok(page(own.status, own.text.clone())),
+            RouteAction::Redirect { url, status } => {
+                let has_path = url.split_once("://").is_none_or(|(_, rest)| rest.contains(['/', '?', '#']));
+                return Ok(redirect(*status, if has_path { url.clone() } else { format!("{url}{target}") }));
+            }
+            RouteAction::Forward(_) => {}
+        }
+        if let Some(prefix) = &route.strip {
+            headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
+        }
+        headers::change(&mut head.headers, &rule.request_headers);
+        if is_websocket {
+            headers::mark_websocket(&mut head.headers);
+        }
+        let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+        let is_grpc =
+            head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
+        let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get));
+        let request = upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))?;
+        let mut response = upstream::exchange(&rule.balancer, request, timeout).await?;
+        if let Content::Replica { lease, .. } = response.body() {
+            self.replica = Some(lease.load.0.address);
+        }
+        let is_granted = headers::is_websocket(response.headers());
+        headers::remove_hop_by_hop(response.headers_mut());
+        if response.status().is_informational() {
+            let client = websocket.filter(|_| is_granted).ok_or(Refusal::BadAnswer)?;
+            upstream::open_tunnel(Arc::clone(&self.connection), client, &mut response);
+            headers::mark_websocket(response.headers_mut());
+        }
+        Ok(response)
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.set_waiting(false);
+        let count = |count: u32| {
+            if self.status.is_none() || self.connection.is_abusive() {
+                count.checked_add(1)
+            } else {
+                count.checked_sub(1)
+            }
+        };
+        let _ = self.connection.cancelled.fetch_update(Relaxed, Relaxed, count);
+        let Some((method, uri, version)) = &self.logged else { return };
+        // The query is left out, because it often holds tokens.
+        let (method, path) = (method.as_str(), uri.path());
+        let (method, path) = (&method[..method.len().min(16)], &path[..path.floor_char_boundary(512)]);
+        let (client, host) = (self.client.address, self.authority.as_ref().map_or("-", Authority::host));
+        // As in nginx, 499 says that the client has not waited.
+        let (status, bytes) = (self.status.map_or(499, |status| status.as_u16()), self.bytes);
+        let time = self.start.elapsed().as_secs_f64() * 1e3;
+        let to: &dyn std::fmt::Display = self.replica.as_ref().map_or(&"-", |address| address);
+        self.connection.proxy.log.add(format_args!(
+            "client={client} method={method} host={host} path={path:?} protocol={version:?} status={status} bytes={bytes} \
+             ms={time:.1} to={to}"
+        ));
+    }
+}
+
+fn path_and_query(uri: &Uri) -> &str {
+    uri.path_and_query().map_or("/", |target| target.as_str())
+}
+
+/// Returns the path and the query of `uri`, without `prefix`.
+fn stripped(uri: &Uri, prefix: Option<&str>) -> Option<Uri> {
+    let Some(prefix) = prefix else { return uri.path_and_query().cloned().map(Uri::from) };
+    let rest = path_and_query(uri).strip_prefix(prefix)?;
+    format!("/{}", rest.strip_prefix('/').unwrap_or(rest)).parse().ok()
+}

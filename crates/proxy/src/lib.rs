@@ -1,0 +1,40 @@
+//! The proxy of a gateway.
+//!
+//! It is two processes. The supervisor ([`supervise`]) holds the listening sockets and does nothing else, so they stay open while the
+//! worker ([`work`]) is replaced after a crash or an upgrade. The worker serves the traffic.
+//!
+//! The proxy knows neither the agent nor the servers. It follows files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
+//! service. `follow` turns them into an immutable `Table`, and each request uses the table that was current when it arrived.
+
+mod access_log;
+mod balancer;
+mod certificates;
+mod follow;
+mod handover;
+mod http;
+mod limits;
+mod listener;
+mod stream;
+mod supervisor;
+mod table;
+mod worker;
+
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use listener::{InvalidPort, ListeningPort};
+pub use supervisor::supervise;
+pub use worker::work;
+
+/// The files that a proxy follows.
+#[derive(Debug, Clone)]
+pub struct ProxyFiles {
+    /// The file with the [`icefield_spec::ProxyConfig`].
+    pub config: PathBuf,
+    /// The folder with a list of endpoints for each service.
+    pub endpoints: PathBuf,
+}
+
+fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

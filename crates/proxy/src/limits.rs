@@ -1,0 +1,137 @@
+//! Limits for each client: of what it has open, and of its rate.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use icefield_spec::{Gateway, RateLimit};
+
+use crate::lock;
+
+/// Returns the address that stands for a client. With IPv6, each one has a whole /64.
+fn client_of(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+    }
+}
+
+/// A count of open things, in all and by client.
+#[derive(Default)]
+pub(crate) struct Slots(Arc<Mutex<Counts>>);
+
+#[derive(Default)]
+struct Counts {
+    all: u32,
+    by_client: HashMap<IpAddr, u32>,
+}
+
+/// One open thing. Dropping it makes room for another one.
+pub(crate) struct Slot {
+    counts: Arc<Mutex<Counts>>,
+    /// The address that it was taken for.
+    pub(crate) address: IpAddr,
+}
+
+impl Slots {
+    /// Takes one of [`Gateway::connections`], unless all are taken or the client has its quarter. A trusted proxy may have all.
+    pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
+        let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
+        let mut counts = lock(&self.0);
+        let own = counts.by_client.get(&client_of(address)).copied().unwrap_or(0);
+        if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections / 4 {
+            return None;
+        }
+        counts.all += 1;
+        counts.by_client.insert(client_of(address), own + 1);
+        Some(Slot { counts: Arc::clone(&self.0), address })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).all == 0
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let (mut counts, client) = (lock(&self.counts), client_of(self.address));
+        counts.all -= 1;
+        match counts.by_client.get_mut(&client) {
+            Some(own @ 2..) => *own -= 1,
+            _ => {
+                counts.by_client.remove(&client);
+            }
+        }
+    }
+}
+
+/// The rate limits of all routes, by the generic cell rate algorithm (ITU-T I.371).
+#[derive(Default)]
+pub(crate) struct RateLimiter {
+    /// The time at which each client has its whole allowance again, by a hash of the route and by client.
+    restored: Mutex<HashMap<(u64, IpAddr), Instant>>,
+}
+
+impl RateLimiter {
+    /// The most pairs of a route and a client that are remembered. Others are not limited: refusing them would let somebody with many
+    /// addresses shut everybody out.
+    const CAPACITY: usize = 200_000;
+
+    /// Counts a request. Returns the time to wait if it is one too many.
+    pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
+        let (mut restored, key) = (lock(&self.restored), (route, client_of(address)));
+        let known = restored.get(&key).copied();
+        let window = limit.per.duration();
+        let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);
+        if next - now > window {
+            return Err(next - now - window);
+        }
+        if known.is_some() || restored.len() < Self::CAPACITY {
+            restored.insert(key, next);
+        }
+        Ok(())
+    }
+
+    /// Forgets the clients that have their whole allowance.
+    pub(crate) fn sweep(&self, now: Instant) {
+        lock(&self.restored).retain(|_, restored| *restored > now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::Millis;
+
+    use super::*;
+
+    #[test]
+    fn a_client_gets_a_quarter_and_a_trusted_proxy_the_rest() {
+        let gateway =
+            Gateway { connections: 8, trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()], ..Gateway::default() };
+        let slots = Slots::default();
+        let take = |address: &str| slots.take(address.parse().unwrap(), &gateway);
+        let own = ["2001:db8::1", "2001:db8::2", "2001:db8::3"].map(take);
+        assert_eq!(own.each_ref().map(Option::is_some), [true, true, false]);
+        let rest: Vec<Slot> = std::iter::from_fn(|| take("10.0.0.1")).collect();
+        assert_eq!(rest.len(), 6);
+        assert!(take("192.0.2.1").is_none());
+        drop((own, rest));
+        assert!(slots.is_empty() && lock(&slots.0).by_client.is_empty());
+    }
+
+    #[test]
+    fn an_allowance_can_be_spent_at_once_and_comes_back_evenly() {
+        let (limiter, start) = (RateLimiter::default(), Instant::now());
+        let limit = RateLimit { requests: 4, per: Millis::new(1_000) };
+        let count = |address: &str, after| {
+            limiter.count(1, limit, address.parse().unwrap(), start + Duration::from_millis(after))
+        };
+        assert_eq!((0..10).filter(|_| count("192.0.2.1", 0).is_ok()).count(), 4);
+        assert_eq!(count("192.0.2.1", 100), Err(Duration::from_millis(150)));
+        assert_eq!(count("192.0.2.2", 100), Ok(()));
+        assert_eq!((0..10).filter(|_| count("192.0.2.1", 500).is_ok()).count(), 2);
+        limiter.sweep(start + Duration::from_secs(2));
+        assert!(lock(&limiter.restored).is_empty());
+    }
+}

@@ -1,0 +1,160 @@
+//! Routes for plain TCP and UDP.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use tokio::io::Interest;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::task::JoinSet;
+
+use crate::balancer::{ATTEMPTS, Load};
+use crate::limits::Slot;
+use crate::worker::Proxy;
+
+/// The time without packets after which a UDP session may end.
+const SILENCE: Duration = Duration::from_secs(15);
+/// The largest UDP packet.
+const PACKET: usize = 1 << 16;
+
+/// Connects a client with a replica, until both have ended their halves.
+pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: TcpStream, slot: Slot) {
+    let start = Instant::now();
+    let Some((load, mut replica)) = connect(&proxy, &port, slot.address).await else { return };
+    let bytes = tokio::io::copy_bidirectional(&mut client, &mut replica).await.map_or(0, |(_, down)| down);
+    if proxy.table().gateway.access_log {
+        let (client, to, time) = (slot.address, load.0.address, start.elapsed().as_millis());
+        proxy.log.add(format_args!("client={client} port={port} bytes={bytes} ms={time} to={to}"));
+    }
+}
+
+async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, TcpStream)> {
+    let table = proxy.table();
+    let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
+    let mut tried = Vec::new();
+    while tried.len() < ATTEMPTS {
+        let load = balancer.pick(&tried)?;
+        match load.0.connect().await {
+            Ok(socket) => return Some((load, socket)),
+            Err(_) => tried.push(load.0.address),
+        }
+    }
+    None
+}
+
+/// The packets between one address of a client and one replica.
+struct Session {
+    /// The socket that is connected to the replica.
+    socket: UdpSocket,
+    /// True if a packet has passed since the last look.
+    is_active: AtomicBool,
+    /// True if the kernel has reported that nothing listens at the replica's port.
+    has_failed: AtomicBool,
+    load: Load,
+    _slot: Slot,
+}
+
+/// Relays the packets at a port. All packets from one address go to the same replica for as long as that is healthy.
+pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket) {
+    let front = Arc::new(front);
+    let mut sessions: HashMap<SocketAddr, Arc<Session>> = HashMap::new();
+    let mut answering = JoinSet::new();
+    let mut packet = vec![0; PACKET];
+    loop {
+        let (length, client) = tokio::select! {
+            Some(ended) = answering.join_next() => {
+                if let Ok(client) = ended {
+                    sessions.remove(&client);
+                }
+                continue;
+            }
+            received = front.recv_from(&mut packet) => match received {
+                Ok(received) => received,
+                Err(_) => continue,
+            },
+        };
+        let session = match sessions.entry(client) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let Some(session) = open_session(&proxy, &port, client.ip().to_canonical()).map(Arc::new) else {
+                    continue;
+                };
+                answering.spawn(answer(
+                    Arc::clone(&proxy),
+                    port.clone(),
+                    Arc::clone(&session),
+                    (Arc::clone(&front), client),
+                ));
+                place.insert(session)
+            }
+        };
+        session.is_active.store(true, Relaxed);
+        // A packet that cannot be sent at once is dropped, as a router would do.
+        let sent = rustix::net::send(&session.socket, &packet[..length], rustix::net::SendFlags::DONTWAIT);
+        session.has_failed.fetch_or(sent == Err(rustix::io::Errno::CONNREFUSED), Relaxed);
+    }
+}
+
+fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
+    let table = proxy.table();
+    let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
+    let (slot, load) = (proxy.sessions.take(client, &table.gateway)?, balancer.pick(&[])?);
+    let any: IpAddr =
+        if load.0.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(load.0.address).and_then(|()| socket.set_nonblocking(true)).ok()?;
+    let (is_active, has_failed) = Default::default();
+    Some(Session { socket: UdpSocket::from_std(socket).ok()?, is_active, has_failed, load, _slot: slot })
+}
+
+/// Sends a replica's packets to the client, until both are silent or the route no longer connects them. Returns the client.
+async fn answer(
+    proxy: Arc<Proxy>,
+    port: String,
+    session: Arc<Session>,
+    (front, client): (Arc<UdpSocket>, SocketAddr),
+) -> SocketAddr {
+    let is_routed = || {
+        let table = proxy.table();
+        let Some((rules, balancer)) = table.streams.get(&port) else { return false };
+        let mut replicas = balancer.services.iter().flat_map(|(_, replicas)| replicas.iter());
+        rules.admit(client.ip().to_canonical()) && replicas.any(|replica| replica.address == session.load.0.address)
+    };
+    let (mut looks, mut heard) = (tokio::time::interval(Duration::from_secs(1)), Instant::now());
+    loop {
+        let goes_on = tokio::select! {
+            ready = session.socket.ready(Interest::READABLE | Interest::ERROR) => {
+                ready.is_ok_and(|ready| !ready.is_error()) && pass_back(&session, &front, client).is_ok()
+            }
+            _ = looks.tick() => {
+                if session.is_active.swap(false, Relaxed) {
+                    heard = Instant::now();
+                }
+                heard.elapsed() < SILENCE && !session.has_failed.load(Relaxed) && is_routed()
+            }
+        };
+        if !goes_on {
+            return client;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Passes on one packet. This is no `async fn`, so that its buffer is on the stack and not in each session.
+fn pass_back(session: &Session, front: &UdpSocket, client: SocketAddr) -> io::Result<()> {
+    let mut packet = [0; PACKET];
+    match session.socket.try_recv(&mut packet) {
+        Ok(length) => {
+            session.is_active.store(true, Relaxed);
+            let _ = rustix::net::sendto(front, &packet[..length], rustix::net::SendFlags::DONTWAIT, &client);
+            Ok(())
+        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
+        Err(error) => Err(error),
+    }
+}

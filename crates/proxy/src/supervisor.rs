@@ -1,0 +1,138 @@
+//! The process that holds the listening sockets, and replaces the worker.
+
+use std::ffi::OsString;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use icefield_spec::{Gateway, ProxyConfig};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+
+use crate::follow::{FileStamp, read_config};
+use crate::listener::{Listener, ListeningPort};
+use crate::{ProxyFiles, handover};
+
+/// The program of this process. It stays the same when an upgrade replaces its file.
+const OWN_PROGRAM: &str = "/proc/self/exe";
+
+struct Worker {
+    process: Child,
+    /// Closing it makes the worker finish its connections and end.
+    channel: OwnedFd,
+}
+
+struct Supervisor {
+    arguments: Vec<OsString>,
+    listeners: Vec<Listener>,
+    /// The ports to open on 127.0.0.1 as well, once a route is for `localhost`.
+    local_ports: Vec<ListeningPort>,
+    /// The program for new workers.
+    program: String,
+    /// The workers that were replaced and still have connections.
+    draining: JoinSet<()>,
+}
+
+/// Listens on `ports` and keeps a worker running, until SIGTERM or SIGINT. A worker is this program with `arguments`, which must lead to
+/// [`crate::work`]. It is replaced at SIGUSR2, and when the configuration names another version of the program.
+///
+/// If `node_address` is a loopback address, the proxy listens only there, because several nodes share the machine.
+///
+/// # Errors
+/// A port is taken, or no worker can be started.
+pub fn supervise(
+    files: &ProxyFiles,
+    node_address: &str,
+    ports: &[ListeningPort],
+    arguments: Vec<OsString>,
+) -> io::Result<()> {
+    let address = node_address.parse::<IpAddr>().ok().filter(IpAddr::is_loopback);
+    let is_web = |port: &&ListeningPort| [Gateway::HTTP, Gateway::HTTPS].contains(&port.name.as_str());
+    let supervisor = Supervisor {
+        arguments,
+        listeners: ports.iter().map(|port| port.bind(address)).collect::<io::Result<_>>()?,
+        local_ports: ports.iter().filter(is_web).filter(|_| address.is_some()).cloned().collect(),
+        program: OWN_PROGRAM.into(),
+        draining: JoinSet::new(),
+    };
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(supervisor.run(files))
+}
+
+impl Supervisor {
+    async fn run(mut self, files: &ProxyFiles) -> io::Result<()> {
+        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut replace = signal(SignalKind::user_defined2())?;
+        let mut stamp = FileStamp::of(&files.config);
+        let first = read_config(&files.config)?;
+        self.open_local_ports(&first);
+        let mut version = first.version;
+        let mut worker = self.start(OWN_PROGRAM)?;
+        loop {
+            tokio::select! {
+                biased;
+                _ = terminate.recv() => break,
+                _ = interrupt.recv() => break,
+                _ = replace.recv() => self.replace(&mut worker, self.program.clone()),
+                status = worker.process.wait() => {
+                    tracing::warn!("the worker has ended ({}); another one starts", status?);
+                    // A worker that ends again and again must not take a whole processor.
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    worker = self.start(&self.program).or_else(|_| self.start(OWN_PROGRAM))?;
+                }
+                Some(_) = self.draining.join_next() => {}
+                () = tokio::time::sleep(Duration::from_secs(1)) => {
+                    let before = std::mem::replace(&mut stamp, FileStamp::of(&files.config));
+                    let Some(Ok(config)) = (stamp != before).then(|| read_config(&files.config)) else { continue };
+                    let has_more_ports = self.open_local_ports(&config);
+                    if std::mem::replace(&mut version, config.version) != version {
+                        self.replace(&mut worker, config.program);
+                    } else if has_more_ports {
+                        self.replace(&mut worker, self.program.clone());
+                    }
+                }
+            }
+        }
+        self.listeners.clear();
+        self.retire(worker);
+        self.draining.join_all().await;
+        Ok(())
+    }
+
+    /// Opens the ports where browsers look for `localhost` and the names below it. Returns true if there are more sockets now.
+    fn open_local_ports(&mut self, config: &ProxyConfig) -> bool {
+        let before = self.listeners.len();
+        if config.gateway.hosts().iter().any(|host| host.rsplit('.').next() == Some("localhost")) {
+            // Only one replica on the machine can have them.
+            let opened = self.local_ports.drain(..).filter_map(|port| port.bind(Some(Ipv4Addr::LOCALHOST.into())).ok());
+            self.listeners.extend(opened);
+        }
+        self.listeners.len() > before
+    }
+
+    /// Starts a worker, and waits until it serves.
+    fn start(&self, program: &str) -> io::Result<Worker> {
+        let (channel, theirs) = handover::channel()?;
+        let process =
+            Command::new(program).arg0("icefield").args(&self.arguments).stdin(theirs).kill_on_drop(true).spawn()?;
+        handover::send(&channel, &self.listeners)?;
+        Ok(Worker { process, channel })
+    }
+
+    fn replace(&mut self, worker: &mut Worker, program: String) {
+        match self.start(&program) {
+            Ok(next) => {
+                tracing::info!("a new worker has taken over");
+                self.retire(std::mem::replace(worker, next));
+                self.program = program;
+            }
+            Err(error) => tracing::warn!("the worker stays, because {program} cannot replace it: {error}"),
+        }
+    }
+
+    fn retire(&mut self, Worker { mut process, channel }: Worker) {
+        drop(channel);
+        self.draining.spawn(async move { drop(process.wait().await) });
+    }
+}

@@ -1,0 +1,146 @@
+//! The routes in the form that requests use.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use hyper::header::{HeaderName, HeaderValue};
+use icefield_spec::{Backend, Gateway, IpRules, ProxyConfig, Route, RouteAction, RouteAuth};
+
+use crate::balancer::{Balancer, Replica};
+use crate::certificates::Certificates;
+use crate::http::Users;
+use crate::limits::RateLimiter;
+
+/// One version of the routes, with the replicas that they lead to.
+pub(crate) struct Table {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) certificates: Arc<Certificates>,
+    pub(crate) rates: Arc<RateLimiter>,
+    /// The rules by [`Route::host`] without its `*`, those with the most specific path first.
+    rules: HashMap<String, Vec<Arc<Rule>>>,
+    /// The routes for TCP and UDP, by the name of their port.
+    pub(crate) streams: HashMap<String, (IpRules, Balancer)>,
+}
+
+/// A route with everything that it refers to.
+pub(crate) struct Rule {
+    pub(crate) route: Route,
+    /// A hash of the host, the path and the rate limit, so that the counts of clients outlast a table.
+    pub(crate) key: u64,
+    pub(crate) balancer: Balancer,
+    pub(crate) auth: Option<Auth>,
+    pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+/// A [`RouteAuth`] with everything that it refers to.
+pub(crate) enum Auth {
+    Basic(Users),
+    Forward { balancer: Balancer, path: String, headers: Vec<HeaderName> },
+}
+
+/// The newest table.
+#[derive(Clone)]
+pub(crate) struct CurrentTable(Arc<RwLock<Arc<Table>>>);
+
+impl CurrentTable {
+    pub(crate) fn new(table: Table) -> Self {
+        Self(Arc::new(RwLock::new(Arc::new(table))))
+    }
+
+    pub(crate) fn get(&self) -> Arc<Table> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set(&self, table: Table) {
+        let old = std::mem::replace(&mut *self.0.write().unwrap_or_else(PoisonError::into_inner), Arc::new(table));
+        // Requests need not wait while it is freed.
+        drop(old);
+    }
+}
+
+impl Table {
+    /// Creates a table. `replicas` returns the healthy replicas of a backend.
+    pub(crate) fn new(
+        config: &ProxyConfig,
+        certificates: Arc<Certificates>,
+        rates: Arc<RateLimiter>,
+        mut replicas: impl FnMut(&Backend) -> Arc<[Arc<Replica>]>,
+    ) -> Self {
+        let mut balancer =
+            |to: &[Backend]| Balancer { services: to.iter().map(|to| (to.weight, replicas(to))).collect() };
+        let mut rules: HashMap<String, Vec<Arc<Rule>>> = HashMap::new();
+        for route in &config.gateway.routes {
+            let auth = route.auth.as_ref().map(|auth| match auth {
+                RouteAuth::Basic { secret } => {
+                    Auth::Basic(Users::of(config.secrets.get(secret).map_or("", String::as_str)))
+                }
+                RouteAuth::Forward { to, path, headers } => Auth::Forward {
+                    balancer: balancer(std::slice::from_ref(to)),
+                    path: path.clone(),
+                    headers: headers.iter().filter_map(|name| name.parse().ok()).collect(),
+                },
+            });
+            let header = |(name, value): (&String, &String)| Some((name.parse().ok()?, value.parse().ok()?));
+            let rate = route.rate_limit.map(|limit| (limit.requests, limit.per.get()));
+            let rule = Rule {
+                route: route.clone(),
+                key: BuildHasherDefault::<DefaultHasher>::new().hash_one((route.pattern(), rate)),
+                balancer: if let RouteAction::Forward(to) = &route.to { balancer(to) } else { Balancer::default() },
+                auth,
+                request_headers: route.request_headers.iter().filter_map(header).collect(),
+                response_headers: route.response_headers.iter().filter_map(header).collect(),
+            };
+            rules.entry(route.host.trim_start_matches('*').into()).or_default().push(Arc::new(rule));
+        }
+        for rules in rules.values_mut() {
+            rules.sort_by_key(|rule| (rule.route.path.ends_with('*'), usize::MAX - rule.route.path.len()));
+        }
+        let streams = config.gateway.streams.iter();
+        let streams =
+            streams.map(|(port, route)| (port.to_string(), (route.clients.clone(), balancer(&route.to)))).collect();
+        Self { gateway: Arc::clone(&config.gateway), certificates, rates, rules, streams }
+    }
+
+    /// Returns the most specific rule for a request: the host counts before the path. `host` is in small letters, without a port.
+    pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Arc<Rule>> {
+        let domain = host.find('.').map(|dot| &host[dot..]);
+        let mut rules = [Some(host), domain, Some("")].into_iter().filter_map(|key| self.rules.get(key?)).flatten();
+        rules.find(|rule| rule.route.covers(path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_specific_route_is_taken() {
+        let patterns =
+            ["/*", "/ping", "a.org", "a.org/api/*", "a.org/api/v2/*", "a.org/api", "*.a.org/x/*", "b.a.org/y"];
+        let routes = patterns.map(|pattern| Route::new(pattern, RouteAction::Forward(Vec::new()))).into();
+        let (secrets, issued, program, version) = Default::default();
+        let config = ProxyConfig {
+            gateway: Arc::new(Gateway { routes, ..Gateway::default() }),
+            secrets,
+            issued,
+            program,
+            version,
+        };
+        let table = Table::new(&config, Arc::default(), Arc::default(), |_| Arc::default());
+        for (host, path, pattern) in [
+            ("a.org", "/ping", "a.org/*"),
+            ("a.org", "/api", "a.org/api"),
+            ("a.org", "/api/", "a.org/api/*"),
+            ("a.org", "/apis", "a.org/*"),
+            ("a.org", "/api/v2", "a.org/api/v2/*"),
+            ("b.a.org", "/x/1", "*.a.org/x/*"),
+            ("b.a.org", "/y", "b.a.org/y"),
+            ("c.b.a.org", "/x/1", "/*"),
+            ("other", "/ping", "/ping"),
+        ] {
+            assert_eq!(table.find(host, path).unwrap().route.pattern(), pattern, "{host}{path}");
+        }
+    }
+}

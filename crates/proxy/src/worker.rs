@@ -1,0 +1,135 @@
+//! The process that serves the traffic.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_spec::Gateway;
+use rustix::net::{SocketType, sockopt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+
+use crate::access_log::AccessLog;
+use crate::follow::Follower;
+use crate::limits::{Slot, Slots};
+use crate::listener::Listener;
+use crate::table::{CurrentTable, Table};
+use crate::{ProxyFiles, certificates, handover, http, stream};
+
+/// The state that all connections of a worker share.
+pub(crate) struct Proxy {
+    table: CurrentTable,
+    pub(crate) tls: TlsAcceptor,
+    /// The number of the port for HTTPS, if there is one.
+    pub(crate) https_port: Option<u16>,
+    pub(crate) log: AccessLog,
+    /// The open TCP connections.
+    connections: Slots,
+    /// The requests in progress over HTTP/2, which has many for each connection.
+    pub(crate) streams: Slots,
+    /// The UDP sessions. Their addresses can be forged, so they cannot use up the room of connections.
+    pub(crate) sessions: Slots,
+    /// True once the worker accepts nothing new.
+    draining: watch::Sender<bool>,
+}
+
+impl Proxy {
+    /// Returns the current routes.
+    pub(crate) fn table(&self) -> Arc<Table> {
+        self.table.get()
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        *self.draining.borrow()
+    }
+
+    /// Waits until the worker accepts nothing new.
+    pub(crate) async fn until_draining(&self) {
+        let _ = self.draining.subscribe().wait_for(|is_draining| *is_draining).await;
+    }
+}
+
+/// Serves the sockets that [`crate::supervise`] sends over standard input, until that closes it or SIGTERM comes, and then until the last
+/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working folder.
+///
+/// # Errors
+/// There is no supervisor, or the first configuration cannot be read.
+pub fn work(files: &ProxyFiles, log: impl Write + Send + 'static) -> io::Result<()> {
+    let listeners = handover::receive(io::stdin())?;
+    let table = Follower::start(files)?;
+    let https = listeners.iter().find(|listener| listener.name == Gateway::HTTPS);
+    let https = https.and_then(|listener| SocketAddr::try_from(rustix::net::getsockname(&listener.socket).ok()?).ok());
+    let proxy = Arc::new(Proxy {
+        tls: certificates::acceptor(table.clone()).map_err(io::Error::other)?,
+        table,
+        https_port: https.map(|address| address.port()),
+        log: AccessLog::start(log)?,
+        connections: Slots::default(),
+        streams: Slots::default(),
+        sessions: Slots::default(),
+        draining: watch::Sender::new(false),
+    });
+    let mut runtime = match std::thread::available_parallelism().map_or(1, usize::from) {
+        1 => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let result = runtime.enable_all().build()?.block_on(serve(&proxy, listeners));
+    proxy.log.flush();
+    result
+}
+
+async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut accepting = JoinSet::new();
+    for Listener { name, socket } in listeners {
+        let proxy = Arc::clone(proxy);
+        match sockopt::socket_type(&socket)? {
+            SocketType::DGRAM => accepting.spawn(stream::relay_udp(proxy, name, UdpSocket::from_std(socket.into())?)),
+            _ => accepting.spawn(accept(proxy, name.into(), TcpListener::from_std(socket.into())?)),
+        };
+    }
+    handover::signal(io::stdin())?;
+    let retired = Arc::clone(proxy);
+    std::thread::Builder::new().spawn(move || {
+        let _ = handover::wait(io::stdin());
+        retired.draining.send_replace(true);
+    })?;
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        () = proxy.until_draining() => {}
+    }
+    proxy.draining.send_replace(true);
+    accepting.shutdown().await;
+    while !proxy.connections.is_empty() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListener) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, peer)) => {
+                // A socket for both families shows IPv4 addresses as IPv6 ones.
+                if let Some(slot) = proxy.connections.take(peer.ip().to_canonical(), &proxy.table().gateway) {
+                    spawn_connection(Arc::clone(&proxy), &port, socket, slot);
+                }
+            }
+            // The usual cause is a lack of file descriptors, which ends when connections do.
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    }
+}
+
+fn spawn_connection(proxy: Arc<Proxy>, port: &Arc<str>, socket: TcpStream, slot: Slot) {
+    match &**port {
+        Gateway::HTTP => tokio::spawn(http::serve_plain(proxy, socket, slot)),
+        Gateway::HTTPS => tokio::spawn(http::serve_tls(proxy, socket, slot)),
+        _ => tokio::spawn(stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
+    };
+}

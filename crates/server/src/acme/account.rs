@@ -1,0 +1,60 @@
+//! The cluster's accounts at authorities.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::Request;
+use hyper::header::USER_AGENT;
+use icefield_client::{read_body, send_untrusted};
+use icefield_spec::{Acme, Name};
+use instant_acme::{Account, BodyWrapper, BytesResponse, HttpClient, NewAccount};
+
+use super::{AcmeError, load, store};
+use crate::http::App;
+use crate::monitoring::OutsideError;
+
+/// The largest answer of an authority, in bytes. A chain of certificates has about 4 KiB.
+const MAX_ANSWER: usize = 16 << 10;
+
+/// Returns the account for an authority and an address, and opens it if there is none.
+pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError> {
+    let name = Name::new(Acme::SECRET).map_err(|_| AcmeError::Cluster)?;
+    let mut accounts: BTreeMap<String, serde_json::Value> = load(app, &name).await?;
+    let key = format!("{} {}", acme.directory, acme.email);
+    let builder = Account::builder_with_http(Box::new(Transport(Arc::clone(app))));
+    if let Some(credentials) = accounts.get(&key).and_then(|json| serde_json::from_str(&json.to_string()).ok()) {
+        return Ok(builder.from_credentials(credentials).await?);
+    }
+    let contact = format!("mailto:{}", acme.email);
+    let wanted = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
+    let (account, credentials) = builder.create(&wanted, acme.directory.clone(), None).await?;
+    accounts.insert(key, serde_json::to_value(credentials).map_err(|_| AcmeError::Cluster)?);
+    store(app, &name, &accounts).await?;
+    Ok(account)
+}
+
+/// The server's client for the outside, with its limits of time and size, in the form that the library wants.
+struct Transport(Arc<App>);
+
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
+        let app = Arc::clone(&self.0);
+        Box::pin(async move { send(&app, request).await.map_err(|error| instant_acme::Error::Other(error.into())) })
+    }
+}
+
+async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, OutsideError> {
+    let (head, body) = request.into_parts();
+    let body = body.collect().await.map_err(OutsideError::other)?.to_bytes();
+    let request = app.monitoring.outside.request(head.method, &head.uri.to_string()).await?;
+    let answer = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
+    let (mut parts, ()) = hyper::Response::new(()).into_parts();
+    (parts.status, parts.headers) = (answer.status(), answer.headers().clone());
+    Ok(BytesResponse { parts, body: Box::new(read_body(answer, MAX_ANSWER).await?) })
+}

@@ -1,0 +1,212 @@
+//! The leader's orders and renewals of the certificates of gateways (RFC 8555).
+//!
+//! Everything that must outlive a leader is a secret: the accounts, and for each gateway its certificates with the open challenges. So
+//! they are sealed, are in backups, and reach the gateway's nodes like any secret. An order that an election interrupts is made anew.
+
+mod account;
+mod order;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{EventKind, NodeState, ReplicaState, SecretValue};
+use icefield_cluster::state::SecretId;
+use icefield_raft::Leader;
+use icefield_spec::{Acme, AcmeChallenge, Gateway, IssuedCertificates, Name, ServiceName};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use self::order::HostOrder;
+use crate::http::{App, Failure, set_own_secret};
+use crate::monitoring::{OutsideError, add_event, secret};
+
+/// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an
+/// hour that Let's Encrypt allows.
+const FIRST_PAUSE: Duration = Duration::from_secs(60);
+const LONGEST_PAUSE: Duration = Duration::from_secs(4 * 3_600);
+/// The most host names that are ordered together.
+const BATCH: usize = 10;
+
+/// The reason why a certificate was not issued.
+#[derive(Debug, thiserror::Error)]
+enum AcmeError {
+    #[error("{0}")]
+    Protocol(#[from] instant_acme::Error),
+    #[error("{0}")]
+    Outside(#[from] OutsideError),
+    #[error("the authority says: {0}")]
+    Refused(String),
+    #[error("the authority {0}")]
+    Unexpected(&'static str),
+    #[error("the servers could not store or read it")]
+    Cluster,
+}
+
+impl From<Failure> for AcmeError {
+    fn from(_: Failure) -> Self {
+        Self::Cluster
+    }
+}
+
+/// The failures for one host name.
+struct Backoff {
+    /// The settings that have failed. Others are tried at once.
+    acme: Acme,
+    pause: Duration,
+    until: Instant,
+}
+
+/// The work for one gateway.
+struct Round<'a> {
+    app: &'a Arc<App>,
+    name: &'a ServiceName,
+    acme: &'a Acme,
+    secret: Name,
+    failures: &'a mut BTreeMap<String, Backoff>,
+}
+
+/// Does the work whenever this server leads, for as long as the future is awaited.
+pub(crate) async fn run(app: Arc<App>) {
+    let mut leader = app.group.leader();
+    while let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone()) {
+        tokio::select! {
+            _ = leader.wait_for(|leader| *leader != term) => {}
+            () = lead(&app) => {}
+        }
+    }
+    // The server takes the first task that ends for the one that serves requests.
+    std::future::pending::<()>().await;
+}
+
+async fn lead(app: &Arc<App>) {
+    let mut failures: BTreeMap<ServiceName, BTreeMap<String, Backoff>> = BTreeMap::new();
+    loop {
+        sleep(Duration::from_secs(2)).await;
+        let Some(spec) = app.group.state().await.spec.clone() else { continue };
+        failures.retain(|name, _| spec.services.contains_key(name));
+        for (name, gateway) in spec.gateways() {
+            let Some((acme, secret)) = gateway.acme(name) else { continue };
+            Round { app, name, acme, secret, failures: failures.entry(name.clone()).or_default() }.run(gateway).await;
+        }
+    }
+}
+
+impl Round<'_> {
+    async fn run(mut self, gateway: &Gateway) {
+        let Ok(mut issued) = load::<IssuedCertificates>(self.app, &self.secret).await else { return };
+        let hosts = gateway.hosts();
+        self.failures.retain(|host, failure| hosts.contains(host.as_str()) && failure.acme == *self.acme);
+        let is_due = |host: &&str| {
+            let known = issued.certificates.get(*host).filter(|known| known.directory == self.acme.directory);
+            known.is_none_or(|known| known.renew <= self.app.clock.now())
+                && self.failures.get(*host).is_none_or(|failure| failure.until <= Instant::now())
+        };
+        let due: Vec<&str> = hosts.iter().copied().filter(is_due).take(BATCH).collect();
+        if due.is_empty() {
+            return;
+        }
+        if !self.is_ready().await {
+            // The status of a large cluster is too expensive to be asked for all the time.
+            return sleep(Duration::from_secs(3)).await;
+        }
+        // The certificate of a route that is gone is kept for a while, because authorities limit how often they issue the same one.
+        let mut room = Acme::MAX_HOSTS / 2;
+        issued.certificates.retain(|host, known| {
+            let is_kept = known.renew > self.app.clock.now() && room > 0;
+            room -= usize::from(is_kept && !hosts.contains(host.as_str()));
+            is_kept || hosts.contains(host.as_str())
+        });
+        let mut open: BTreeSet<&str> = due.iter().copied().collect();
+        if let Err(error) = self.issue(&mut issued, &mut open).await {
+            for host in open {
+                self.fail(host, &error).await;
+            }
+        }
+    }
+
+    /// Orders the certificates for the hosts in `open`, and takes each out of it once its result is reported.
+    async fn issue(&mut self, issued: &mut IssuedCertificates, open: &mut BTreeSet<&str>) -> Result<(), AcmeError> {
+        let account = account::of(self.app, self.acme).await?;
+        let mut orders = Vec::new();
+        (issued.http, issued.tls_alpn) = Default::default();
+        for host in open.clone() {
+            match HostOrder::place(&account, self.acme, host, issued).await {
+                Ok(order) => orders.push((host, order)),
+                Err(error) => {
+                    open.remove(host);
+                    self.fail(host, &error).await;
+                }
+            }
+        }
+        if !issued.http.is_empty() || !issued.tls_alpn.is_empty() {
+            store(self.app, &self.secret, issued).await?;
+            self.wait_for_nodes().await;
+        }
+        for (host, order) in orders {
+            match order.finish(self.app, self.acme).await {
+                Ok(certificate) => {
+                    issued.certificates.insert(host.into(), certificate);
+                    store(self.app, &self.secret, issued).await?;
+                    self.failures.remove(host);
+                    self.tell(format!("a certificate for {host} was issued")).await;
+                }
+                Err(error) => self.fail(host, &error).await,
+            }
+            open.remove(host);
+        }
+        Ok(())
+    }
+
+    /// True if a replica can answer challenges, and all that run have their node's newest plan. Authorities limit failed attempts.
+    async fn is_ready(&self) -> bool {
+        if matches!(self.acme.challenge, AcmeChallenge::Dns(_)) {
+            return true;
+        }
+        let Ok(status) = self.app.status(self.app.group.state().await).await else { return false };
+        let replicas =
+            status.services.iter().filter(|service| service.name == *self.name).flat_map(|service| &service.replicas);
+        let healthy = replicas.filter(|replica| replica.state == ReplicaState::Healthy);
+        let names: BTreeSet<&Name> = healthy.filter_map(|replica| replica.node.as_ref()).collect();
+        let mut nodes = status.nodes.iter().filter(|node| node.state == NodeState::Ready && names.contains(&node.name));
+        !names.is_empty() && nodes.all(|node| node.applied == Some(node.generation))
+    }
+
+    /// Waits until the replicas have the challenges.
+    async fn wait_for_nodes(&self) {
+        for _ in 0..15 {
+            if self.is_ready().await {
+                break;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        // An agent fetches the secret after the plan, and collects changes for a moment before it writes them.
+        sleep(Duration::from_secs(3)).await;
+    }
+
+    async fn fail(&mut self, host: &str, error: &AcmeError) {
+        let pause = self.failures.get(host).map_or(FIRST_PAUSE, |failure| (failure.pause * 4).min(LONGEST_PAUSE));
+        self.failures.insert(host.into(), Backoff { acme: self.acme.clone(), pause, until: Instant::now() + pause });
+        self.tell(format!("no certificate for {host}; the next attempt is in {} min: {error}", pause.as_secs() / 60))
+            .await;
+    }
+
+    async fn tell(&self, message: String) {
+        add_event(self.app, EventKind::Trust, format!("service {}", self.name), message).await;
+    }
+}
+
+/// Reads one of the servers' own secrets. One that does not exist or has another format gives the default.
+async fn load<T: DeserializeOwned + Default>(app: &App, name: &Name) -> Result<T, AcmeError> {
+    if app.group.state().await.secrets.newest(&SecretId { namespace: None, name: name.clone() }).is_none() {
+        return Ok(T::default());
+    }
+    let value = secret(app, name).await.map_err(|_| AcmeError::Cluster)?;
+    Ok(serde_json::from_slice(value.reveal()).unwrap_or_default())
+}
+
+async fn store(app: &App, name: &Name, value: &impl Serialize) -> Result<(), AcmeError> {
+    let value = SecretValue::from(serde_json::to_vec(value).map_err(|_| AcmeError::Cluster)?);
+    Ok(set_own_secret(app, name.clone(), &value, "acme").await?)
+}

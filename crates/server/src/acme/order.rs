@@ -1,0 +1,122 @@
+//! The order of one certificate.
+
+use std::time::Duration;
+
+use icefield_spec::{Acme, AcmeChallenge, IssuedCertificate, IssuedCertificates, Timestamp};
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+};
+
+use super::AcmeError;
+use crate::http::App;
+use crate::monitoring::{OutsideError, run_program};
+
+/// The longest time for the program that sets a DNS record. It waits until the record can be seen.
+const DNS_PATIENCE: Duration = Duration::from_secs(300);
+/// The longest wait for each of an authority's decisions.
+const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
+
+/// An order for one host name. Each has its own, so that a name that cannot be proved keeps no other from its certificate.
+pub(super) struct HostOrder {
+    order: Order,
+    /// The name and the value of the TXT record that DNS-01 needs.
+    record: Option<[String; 2]>,
+}
+
+impl HostOrder {
+    /// Places the order, and adds the challenge that the gateway must answer to `issued`.
+    pub(super) async fn place(
+        account: &Account,
+        acme: &Acme,
+        host: &str,
+        issued: &mut IssuedCertificates,
+    ) -> Result<Self, AcmeError> {
+        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.into())])).await?;
+        let mut authorizations = order.authorizations();
+        let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("asks for no proof"))??;
+        // An authority remembers a recent proof.
+        if authorization.status == AuthorizationStatus::Valid {
+            return Ok(Self { order, record: None });
+        }
+        let challenge =
+            authorization.challenge(kind(acme)).ok_or(AcmeError::Unexpected("does not offer this challenge"))?;
+        let (answer, mut record) = (challenge.key_authorization(), None);
+        match acme.challenge {
+            AcmeChallenge::Http => {
+                issued.http.insert(challenge.token.clone(), answer.as_str().into());
+            }
+            AcmeChallenge::TlsAlpn => {
+                issued.tls_alpn.extend(answer.digest().as_ref().try_into().map(|digest| (host.into(), digest)))
+            }
+            AcmeChallenge::Dns(_) => {
+                record = Some([format!("_acme-challenge.{}.", host.trim_start_matches("*.")), answer.dns_value()])
+            }
+        }
+        Ok(Self { order, record })
+    }
+
+    /// Lets the authority check the challenge, and fetches the certificate.
+    pub(super) async fn finish(mut self, app: &App, acme: &Acme) -> Result<IssuedCertificate, AcmeError> {
+        self.change_record(app, acme, "present").await?;
+        let proved = self.prove(acme).await;
+        if let Err(error) = self.change_record(app, acme, "cleanup").await {
+            tracing::warn!(%error, "the DNS record of a challenge stays");
+        }
+        proved?;
+        let key = self.order.finalize().await?;
+        let chain = self.order.poll_certificate(&POLLING).await?;
+        let renew = renewal_time(&chain).ok_or(AcmeError::Unexpected("has sent no certificate"))?;
+        // Otherwise a wrong clock would make the leader order certificates without a pause.
+        if renew <= app.clock.now() {
+            return Err(AcmeError::Unexpected(
+                "has sent a certificate that is about to expire; check the servers' clocks",
+            ));
+        }
+        Ok(IssuedCertificate { pem: format!("{}\n{key}", chain.trim_end()), directory: acme.directory.clone(), renew })
+    }
+
+    async fn prove(&mut self, acme: &Acme) -> Result<(), AcmeError> {
+        if let Some(mut authorization) = self.order.authorizations().next().await.transpose()?
+            && authorization.status == AuthorizationStatus::Pending
+            && let Some(mut challenge) = authorization.challenge(kind(acme))
+        {
+            challenge.set_ready().await?;
+        }
+        let status = self.order.poll_ready(&POLLING).await;
+        if matches!(status, Ok(OrderStatus::Ready)) {
+            return Ok(());
+        }
+        // The challenge has the reason that helps: which address was asked, and what it answered.
+        if let Some(mut authorization) = self.order.authorizations().next().await.transpose()?
+            && let Some(reason) =
+                authorization.refresh().await?.challenges.iter().find_map(|one| one.error.as_ref()?.detail.clone())
+        {
+            return Err(AcmeError::Refused(reason));
+        }
+        Err(status.map_or_else(Into::into, |_| AcmeError::Unexpected("has not accepted the proof")))
+    }
+
+    /// Runs the command for DNS-01 with the arguments that lego's provider `exec` uses: the action, the name and the value.
+    async fn change_record(&self, app: &App, acme: &Acme, action: &str) -> Result<(), OutsideError> {
+        let (AcmeChallenge::Dns(command), Some(record)) = (&acme.challenge, &self.record) else { return Ok(()) };
+        let command = [command.as_slice(), &[action.to_owned()], record].concat();
+        let ran = tokio::time::timeout(DNS_PATIENCE, run_program(&app.extras.dns_programs, &command, &[])).await;
+        ran.unwrap_or(Err(OutsideError::Slow))
+    }
+}
+
+const fn kind(acme: &Acme) -> ChallengeType {
+    match acme.challenge {
+        AcmeChallenge::Http => ChallengeType::Http01,
+        AcmeChallenge::TlsAlpn => ChallengeType::TlsAlpn01,
+        AcmeChallenge::Dns(_) => ChallengeType::Dns01,
+    }
+}
+
+/// Returns the time at which two thirds of the life of the first certificate in `chain` are over.
+fn renewal_time(chain: &str) -> Option<Timestamp> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(chain.as_bytes()).ok()?;
+    let validity = pem.parse_x509().ok()?.validity().clone();
+    let (begins, ends) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    Some(Timestamp::from_millis(u64::try_from(begins + (ends - begins) * 2 / 3).ok()? * 1_000))
+}

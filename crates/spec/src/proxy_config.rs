@@ -1,0 +1,51 @@
+//! The data that the servers and an agent hand to the proxy of a gateway.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Gateway, Name, Timestamp};
+
+/// The content of the file that a proxy follows. It holds secrets, so it cannot be printed.
+#[derive(Serialize, Deserialize)]
+pub struct ProxyConfig {
+    /// The routes, with the full names of their services.
+    pub gateway: Arc<Gateway>,
+    /// The secrets that the routes name. One that was removed, or is no text, is absent.
+    pub secrets: BTreeMap<Name, String>,
+    /// The results of ACME.
+    pub issued: IssuedCertificates,
+    /// The path of the agent's program.
+    pub program: String,
+    /// A text that changes when that program is upgraded.
+    pub version: String,
+}
+
+impl ProxyConfig {
+    /// The name of the file in the replica's folder of files.
+    pub const FILE: &str = "gateway.json";
+}
+
+/// The certificates of a gateway from an authority, and the challenges that it must answer. The leader stores them as a secret.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IssuedCertificates {
+    /// The certificates, by host name.
+    pub certificates: BTreeMap<String, IssuedCertificate>,
+    /// The key authorizations for HTTP-01, by token.
+    pub http: BTreeMap<String, String>,
+    /// The SHA-256 digests of the key authorizations for TLS-ALPN-01, by host name.
+    pub tls_alpn: BTreeMap<String, [u8; 32]>,
+}
+
+/// One certificate from an authority.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuedCertificate {
+    /// The chain and the private key.
+    pub pem: String,
+    /// The URL of the authority's directory.
+    pub directory: String,
+    /// The time at which two thirds of its life are over.
+    pub renew: Timestamp,
+}

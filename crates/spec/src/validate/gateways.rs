@@ -1,0 +1,211 @@
+use std::collections::BTreeSet;
+
+use super::Check;
+use crate::{
+    Acme, AcmeChallenge, Backend, Gateway, GatewayTls, HttpEndpoint, Millis, Name, Page, Port, Route, RouteAction,
+    RouteAuth, Run, Service, ServiceName,
+};
+
+/// The largest gateway as JSON, in bytes. It is part of the plan of each node that runs it.
+const MAX_SIZE: usize = 1 << 20;
+/// The longest path or URL.
+const MAX_TEXT: usize = 1_024;
+/// The most services of one route.
+const MAX_BACKENDS: usize = 16;
+
+impl Check<'_> {
+    /// Checks the routes and certificates of a service that is a gateway.
+    pub(super) fn gateway(&mut self, path: &str, name: &ServiceName, service: &Service) {
+        if matches!(service.unit.run, Run::Gateway {}) != service.gateway.is_some() {
+            self.report(format!("{path}.run"), "a gateway has routes, and no other service has");
+        }
+        let Some(gateway) = service.gateway.as_deref() else { return };
+        let count = gateway.routes.len() + gateway.streams.len();
+        if !(1..=Gateway::MAX_ROUTES).contains(&count) {
+            self.report(format!("{path}.routes"), format!("{count} routes; from 1 to {} may be", Gateway::MAX_ROUTES));
+            return;
+        }
+        if !serde_json::to_vec(gateway).is_ok_and(|json| json.len() <= MAX_SIZE) {
+            self.report(format!("{path}.routes"), "the routes are larger than 1 MiB").help =
+                Some("serve large pages by a service".into());
+            return;
+        }
+        if gateway.connections < 4 {
+            self.report(format!("{path}.connections"), "at least 4 connections must be allowed");
+        }
+        let mut patterns = BTreeSet::new();
+        for (at, route) in gateway.routes.iter().enumerate() {
+            let at = format!("{path}.routes.{at}");
+            if !patterns.insert(route.pattern()) {
+                self.report(&at, format!("there is a route for {} already", route.pattern()));
+            }
+            self.route_pattern(&at, route);
+            self.route_action(&at, route);
+            self.route_options(&at, route);
+        }
+        for (port, stream) in &gateway.streams {
+            let at = format!("{path}.routes");
+            match service.unit.ports.get(port).filter(|_| ![Gateway::HTTP, Gateway::HTTPS].contains(&port.as_str())) {
+                Some(own) => self.backends(&at, &stream.to, matches!(own, Port::Udp(_))),
+                None => {
+                    self.report(&at, format!("the gateway has no port {port} for a route"));
+                }
+            }
+        }
+        if let Some(tls) = &gateway.tls {
+            self.gateway_tls(&format!("{path}.tls"), name, gateway, tls);
+        }
+    }
+
+    fn route_pattern(&mut self, at: &str, route: &Route) {
+        let is_label = |label: &str| {
+            let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+            (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
+        };
+        let host = route.host.strip_prefix("*.").unwrap_or(&route.host);
+        if !route.host.is_empty() && (host.len() > 253 || !host.split('.').all(is_label)) {
+            self.report(at, format!("{:?} is not a host name", route.host)).help = Some(
+                "write it like \"shop.example.com\" or \"*.example.com\", without https:// and without a port".into(),
+            );
+            return;
+        }
+        let prefix = route.path.strip_suffix("/*");
+        if !is_plain_path(prefix.map_or(&route.path, |prefix| &route.path[..=prefix.len()])) {
+            self.report(at, format!("{:?} is not a path of a route", route.path)).help =
+                Some("write one path like \"/robots.txt\", or all below one like \"/api/*\"".into());
+        } else if let Some(strip) = &route.strip {
+            let rest = route.path.strip_prefix(strip.as_str()).filter(|_| !strip.is_empty() && !strip.contains('*'));
+            if !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+                self.report(at, format!("strip = {strip:?} is not the first parts of the path {}", route.path)).help =
+                    prefix.filter(|prefix| !prefix.is_empty()).map(|prefix| format!("write strip = {prefix:?}"));
+            }
+        }
+    }
+
+    fn route_action(&mut self, at: &str, route: &Route) {
+        match &route.to {
+            RouteAction::Forward(backends) => self.backends(at, backends, false),
+            RouteAction::Redirect { url, status } => {
+                // Without a host, the path of the request would become one.
+                let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+                let has_start = host.map_or(url.starts_with('/'), |host| {
+                    host.starts_with(|first: char| first.is_alphanumeric() || first == '[')
+                });
+                if !has_start || url.len() > MAX_TEXT || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
+                    self.report(at, format!("{url:?} is not a URL like \"https://example.com\", or a path"));
+                }
+                if ![301, 302, 303, 307, 308].contains(status) {
+                    self.report(at, format!("{status} is not the status of a redirect: 301, 302, 303, 307 or 308"));
+                }
+            }
+            RouteAction::Page(page) => self.page(at, page),
+        }
+        route.fallback.iter().for_each(|page| self.page(at, page));
+    }
+
+    fn page(&mut self, at: &str, page: &Page) {
+        if !(page.status == 200 || (400..600).contains(&page.status)) {
+            self.report(at, format!("{} is not the status of a page: 200, or 400 to 599", page.status));
+        }
+    }
+
+    fn route_options(&mut self, at: &str, route: &Route) {
+        self.headers(at, "the gateway", &route.request_headers);
+        self.headers(at, "the gateway", &route.response_headers);
+        let day = Millis::new(1)..=Millis::new(86_400_000);
+        if route.timeout.is_some_and(|timeout| !day.contains(&timeout)) {
+            self.report(at, "a timeout is from 1ms to 24h");
+        }
+        if route.rate_limit.is_some_and(|limit| limit.requests == 0 || !day.contains(&limit.per)) {
+            self.report(at, "a rate limit allows at least one request, in at most a day");
+        }
+        if let Some(RouteAuth::Forward { to, path, headers }) = &route.auth {
+            self.backends(at, std::slice::from_ref(to), false);
+            if !is_plain_path(path) {
+                self.report(at, format!("{path:?} is not a path like \"/check\""));
+            }
+            headers.iter().for_each(|name| self.header_name(at, "the gateway", name));
+        }
+    }
+
+    fn backends(&mut self, at: &str, backends: &[Backend], is_udp: bool) {
+        if backends.len() > MAX_BACKENDS || backends.iter().all(|backend| backend.weight == 0) {
+            self.report(at, format!("a route leads to at most {MAX_BACKENDS} services, and one has a weight above 0"));
+            return;
+        }
+        for backend in backends {
+            let found = self.find_or_report(at, &backend.service.clone().into());
+            let Some(service) = found.and_then(|found| self.spec.services.get(found)) else { continue };
+            let (name, ports) = (&backend.service, &service.unit.ports);
+            let (message, help) = match (backend.port_of(ports), &backend.port, ports.keys().next()) {
+                _ if service.gateway.is_some() => {
+                    (format!("{name} is a gateway, so requests could go in circles"), None)
+                }
+                (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not for UDP"), None),
+                (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not for TCP"), None),
+                (Some(_), ..) => continue,
+                (None, _, None) => {
+                    (format!("{name} has no port"), Some("give it ports = {\"http\": dynamic()}".to_owned()))
+                }
+                (None, Some(port), _) => (
+                    format!("{name} has no port {:?}", port.as_str()),
+                    self.suggestion(port.as_str(), ports.keys().map(Name::as_str)),
+                ),
+                (None, None, Some(first)) => (
+                    format!("{name} has several ports, and none is called http"),
+                    Some(format!("name one: \"{name}:{first}\"")),
+                ),
+            };
+            self.report(at, message).help = help;
+        }
+    }
+
+    fn gateway_tls(&mut self, at: &str, name: &ServiceName, gateway: &Gateway, tls: &GatewayTls) {
+        let acme = match tls {
+            GatewayTls::Secrets { secrets } if !(1..=Acme::MAX_HOSTS).contains(&secrets.len()) => {
+                self.report(at, format!("{} certificates; from 1 to {} may be", secrets.len(), Acme::MAX_HOSTS));
+                return;
+            }
+            GatewayTls::Secrets { .. } | GatewayTls::SelfSigned {} => return,
+            GatewayTls::Acme(acme) => acme,
+        };
+        // The leader calls the authority and runs the command, and a certificate speaks for the whole cluster.
+        if name.namespace().is_some() || self.spec.services.get(name).is_some_and(|own| own.namespace.is_some()) {
+            self.report(at, "acme() is only for gateways outside of namespaces").help =
+                Some("give it a certificate: tls = secret(\"certificate\")".into());
+        } else if gateway.acme(name).is_none() {
+            self.report(at, "the gateway's name is too long for the secret with its certificates");
+        }
+        let is_email = acme.email.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'));
+        if !is_email || !acme.email.bytes().all(|byte| byte.is_ascii_graphic()) {
+            self.report(at, format!("{:?} is not an e-mail address", acme.email));
+        }
+        let (headers, secret_headers) = Default::default();
+        self.endpoint(at, &HttpEndpoint { url: acme.directory.clone(), headers, secret_headers });
+        let hosts = gateway.hosts();
+        if !(1..=Acme::MAX_HOSTS).contains(&hosts.len()) {
+            let message = format!("the routes have {} host names; acme() needs 1 to {}", hosts.len(), Acme::MAX_HOSTS);
+            self.report(at, message);
+        }
+        match (&acme.challenge, hosts.iter().find(|host| host.starts_with('*'))) {
+            (AcmeChallenge::Dns(command), _) if command.is_empty() => {
+                self.report(at, "the command is empty");
+            }
+            (AcmeChallenge::Http | AcmeChallenge::TlsAlpn, Some(host)) => {
+                self.report(at, format!("a certificate for {host} can only be had by DNS")).help =
+                    Some("write acme(…, challenge = command([\"PROGRAM\"]))".into());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// True if all servers read a path in the same way: it has no escapes, no parameters, and no empty or relative parts.
+fn is_plain_path(path: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~:@+=,".contains(&byte);
+    path.starts_with('/')
+        && path.len() <= MAX_TEXT
+        && path.bytes().all(is_allowed)
+        && !path.contains("//")
+        && !path.split('/').any(|part| part == "." || part == "..")
+}

@@ -1,0 +1,130 @@
+//! Gateways, with real clients in front of them and real programs behind them.
+
+mod certificates;
+mod changes;
+mod hostile;
+mod routes;
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::common::{DevCluster, TestEnvironment, service};
+
+/// Writes a file with two nodes, of which `edge` has the label `role=edge`, the services `web` and `api`, and `more`.
+fn declare(environment: &TestEnvironment, more: &str) -> PathBuf {
+    let program = environment.write("backend.py", include_str!("backend.py"));
+    let text = format!(
+        r#"cluster("c")
+node("edge", cpu = 4, memory = "4GiB", labels = {{"role": "edge"}})
+node("inner", cpu = 4, memory = "4GiB")
+def backend(name, says = None, **more):
+    service(name, run = exec(["python3", {program:?}, says or name]), ports = {{"http": dynamic()}}, health = tcp("http"), **more)
+backend("web", says = var("says", default = "web"), replicas = 2, update = rolling(healthy_for = "0s"))
+backend("api")
+{more}
+"#
+    );
+    environment.write("icefield.star", &text)
+}
+
+/// One replica of a gateway.
+struct Entrance {
+    address: String,
+    replica: Value,
+}
+
+/// The answer that curl has got.
+#[derive(Debug)]
+struct Answer {
+    /// The status; 0 if there was no answer.
+    status: u16,
+    /// The head, in small letters.
+    head: String,
+    body: String,
+}
+
+impl Entrance {
+    fn all(cluster: &DevCluster<'_>, name: &str) -> Vec<Self> {
+        let status = cluster.status();
+        let one = |replica: &Value| {
+            let node = status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == replica["node"]).unwrap();
+            Self { address: node["address"].as_str().unwrap().into(), replica: replica.clone() }
+        };
+        service(&status, name)["replicas"].as_array().unwrap().iter().map(one).collect()
+    }
+
+    fn of(cluster: &DevCluster<'_>, name: &str) -> Self {
+        Self::all(cluster, name).remove(0)
+    }
+
+    /// Returns the address of one of its ports.
+    fn at(&self, port: &str) -> String {
+        format!("{}:{}", self.address, self.replica["ports"][port])
+    }
+
+    /// Asks for `url`, whose host name leads to this replica.
+    fn curl(&self, url: &str, options: &[&str]) -> Answer {
+        let target = format!("::{}", self.at(url.split_once(':').unwrap().0));
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-qsi",
+            "--noproxy",
+            "*",
+            "--path-as-is",
+            "-m",
+            "20",
+            "-H",
+            "Expect:",
+            "--connect-to",
+            &target,
+            url,
+        ]);
+        let text = String::from_utf8_lossy(&curl.args(options).output().unwrap().stdout).into_owned();
+        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
+        let status = head.split(' ').nth(1).map_or(0, |status| status.parse().unwrap());
+        Answer { status, head: head.to_lowercase(), body: body.into() }
+    }
+
+    fn connect(&self, port: &str) -> TcpStream {
+        let stream = TcpStream::connect(self.at(port)).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream
+    }
+
+    /// Opens a WebSocket.
+    fn websocket(&self) -> TcpStream {
+        let mut stream = self.connect("http");
+        let head = talk(
+            &mut stream,
+            "GET /socket HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+            "\r\n\r\n",
+        );
+        assert!(head.starts_with("HTTP/1.1 101") && head.contains("upgrade: websocket"), "{head}");
+        stream
+    }
+}
+
+impl Answer {
+    /// Returns the request as the service has seen it.
+    #[track_caller]
+    fn seen(&self) -> Value {
+        assert_eq!(self.status, 200, "{self:#?}");
+        serde_json::from_str(&self.body).unwrap()
+    }
+}
+
+/// Sends `text`, and reads until `end` has come or the connection is closed.
+fn talk(stream: &mut TcpStream, text: &str, end: &str) -> String {
+    // The other side may refuse it before it is complete.
+    let _ = stream.write_all(text.as_bytes());
+    let (mut received, mut byte) = (Vec::new(), [0]);
+    while !received.ends_with(end.as_bytes()) && stream.read(&mut byte).is_ok_and(|length| length == 1) {
+        received.push(byte[0]);
+    }
+    String::from_utf8_lossy(&received).into_owned()
+}
