@@ -1,7 +1,7 @@
 //! The channel between the supervisor and a worker, which is the worker's standard input.
 //!
 //! The supervisor sends each listening socket with its name, and then a message without a socket. The worker answers when it serves.
-//! When the supervisor closes the channel, the worker stops accepting and ends with its last connection. Workers of later releases
+//! Closing the channel tells the worker to stop accepting, and to end with its last connection. Workers of later releases
 //! must keep to this, because a running supervisor starts them.
 
 use std::io::{self, IoSlice, IoSliceMut};
