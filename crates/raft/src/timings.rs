@@ -39,6 +39,13 @@ impl Default for Timings {
 }
 
 impl Timings {
+    /// Returns the default timings, stretched to another interval between heartbeats. A server must answer within that interval.
+    pub fn with_heartbeat(heartbeat: Duration) -> Self {
+        let usual = Self::default();
+        let (lease, election) = (heartbeat * 4, heartbeat * 2);
+        Self { heartbeat, lease, election, leader_timeout: usual.leader_timeout.max(lease * 2), ..usual }
+    }
+
     pub(super) fn raft_config(&self) -> Result<openraft::Config, String> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {

@@ -7,6 +7,7 @@ use icefield_client::{Http, HttpOptions, IdentityFolder};
 use icefield_cluster::reconcile::Config;
 use icefield_raft::{FolderDisk, Timings};
 use icefield_server::{AuditSink, Begin, Security, Server, ServerConfig, ServerError, StartError};
+use icefield_spec::Millis;
 
 use crate::command_error::CommandError;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
@@ -71,12 +72,21 @@ pub(crate) struct ServerArgs {
     /// The folder with the programs that acme() may name for DNS records
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
     dns_programs: PathBuf,
+    /// The time between a leader's heartbeats, from 75ms to 1s. Servers must answer each other within it, so raise it on all of them
+    /// if they are slow or far apart. A dead leader is replaced after six to ten times as long
+    #[arg(long, env = "ICEFIELD_HEARTBEAT", value_name = "TIME", default_value = "75ms", value_parser = heartbeat)]
+    heartbeat: Millis,
     /// The folder for the server's state; no two servers may share one
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// End when the process that started this one ends
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
+}
+
+fn heartbeat(text: &str) -> Result<Millis, &'static str> {
+    let time = text.parse::<Millis>().ok().filter(|time| (75..=1_000).contains(&time.get()));
+    time.ok_or("write a time from 75ms to 1s")
 }
 
 pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
@@ -111,7 +121,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         begin,
         data: arguments.data,
         audit_to: arguments.audit_to.iter().map(|sink| audit_sink(sink)).collect::<Result<_, _>>()?,
-        timings: Timings::default(),
+        timings: Timings::with_heartbeat(arguments.heartbeat.duration()),
         cluster: Config::default(),
         templates: crate::template_worker(),
     };

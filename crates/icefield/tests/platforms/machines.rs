@@ -113,7 +113,9 @@ impl Computer {
 
     /// Writes a script that stands for another version of the program: it runs `before`, and then the copy `/opt/icefield`.
     fn version(&self, name: &str, before: &str) {
-        let path = self.environment.write(name, &format!("#!/bin/sh\n{before}\nexec /opt/icefield \"$@\"\n"));
+        // Emulated servers that share processors cannot answer each other within the usual time.
+        let script = format!("#!/bin/sh\n{before}\nICEFIELD_HEARTBEAT=1s exec /opt/icefield \"$@\"\n");
+        let path = self.environment.write(name, &script);
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::identity::{IdentityDisk, archive};
 use super::order::{Disk, MachineOrder};
 use super::qemu::{self, Qmp};
-use super::{client, firecracker};
+use super::{client, firecracker, snapshot};
 use crate::driver::sandbox::{
     Doing as _, Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_on,
 };
@@ -54,7 +54,7 @@ pub(super) async fn run(
     machine.guest.variables.clear();
     monitor.console.watch_serial(machine.ready.clone());
     let (vmm, network) = match machine.hardware.vmm {
-        Vmm::Qemu => (start_qemu(monitor, &machine, &identity)?, None),
+        Vmm::Qemu => (start_qemu(monitor, &machine, &identity).await?, None),
         Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
     };
     let running = RunningMachine { machine, vmm, network, versions, is_ready: false, is_stopping: false };
@@ -63,15 +63,24 @@ pub(super) async fn run(
     outcome
 }
 
-fn start_qemu(monitor: &Monitor, machine: &MachineOrder, identity: &IdentityDisk) -> io::Result<Pid> {
+async fn start_qemu(monitor: &mut Monitor, machine: &MachineOrder, identity: &IdentityDisk) -> io::Result<Pid> {
     let mut command = qemu::command(&machine.hardware, &identity.path(), &machine.forwards)?;
     qemu::confine(&mut command);
-    match &machine.snapshot {
-        Some(file) => {
-            monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).doing("read its snapshot")?.into())
+    let Some(file) = &machine.snapshot else { return monitor.spawn(&mut command, Stdio::null()) };
+    let vmm =
+        monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).doing("read its snapshot")?.into())?;
+    let deadline = Instant::now() + machine.boot_timeout.duration();
+    // The socket is missing at first. If QEMU ends, the caller finds out why.
+    while !spawn_blocking(snapshot::resume).await?.unwrap_or(false) && monitor.status(vmm).is_none() {
+        let event = monitor.next(Some(Instant::now() + Duration::from_millis(2))).await?;
+        if event == MonitorEvent::Stop || Instant::now() > deadline {
+            return Err(io::Error::other(format!(
+                "QEMU has not resumed its snapshot: {}",
+                monitor.console.last_line()
+            )));
         }
-        None => monitor.spawn(&mut command, Stdio::null()),
     }
+    Ok(vmm)
 }
 
 async fn start_firecracker(

@@ -40,6 +40,15 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
     taken.doing("take a snapshot")
 }
 
+/// Lets the machine of the QEMU in the working folder go on, once that has read its snapshot. Returns false if it is too early.
+pub(super) fn resume() -> io::Result<bool> {
+    let mut qmp = Qmp::connect(qemu::SOCKET.as_ref())?;
+    if qmp.execute("query-status", &json!({}))?["status"] == "inmigrate" {
+        return Ok(false);
+    }
+    qmp.execute("cont", &json!({})).map(|_| true)
+}
+
 fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
     let console = qemu.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let waiting = format!("{}{}", Console::MESSAGE, serde_json::to_string(&GuestMessage::Waiting)?);
@@ -57,6 +66,8 @@ fn save(draft: &Path, limit: Duration) -> io::Result<()> {
     // The whole path could be too long for a socket.
     let folder = File::open(draft.parent().unwrap_or(draft))?;
     let mut qmp = Qmp::connect(&Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(qemu::SOCKET))?;
+    // An emulating QEMU before 9.0 can miss writes of a guest that runs while it is saved, and every replica would then crash.
+    qmp.execute("stop", &json!({}))?;
     qmp.execute("migrate-set-parameters", &json!({"max-bandwidth": 1_u64 << 40}))?;
     let name = draft.file_name().unwrap_or_default().display();
     qmp.execute("migrate", &json!({"uri": format!("exec:cat > {name}.part && mv {name}.part {name}")}))?;

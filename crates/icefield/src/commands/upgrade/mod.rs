@@ -59,7 +59,8 @@ pub(crate) struct UpgradeArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, CommandError> {
-    let client = connect::require(cluster)?;
+    // An election just before the upgrade is no reason to give up.
+    let client = connect::require(cluster)?.retry_for(arguments.deadline.duration());
     let runtime = connect::runtime()?;
     let program = Program::read(&arguments.to.clone().unwrap_or_else(|| crate::own_binary().into()))?;
     let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, arguments, &program)?;
