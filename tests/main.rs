@@ -33,6 +33,7 @@ mod jobs;
 mod log_sinks;
 mod logs;
 mod machine;
+mod mesh;
 mod namespaces;
 mod nix;
 mod observe;

@@ -31,7 +31,8 @@ def call(service, path, body=None, password=None):
             with urllib.request.urlopen(request, timeout=2) as answer:
                 return json.load(answer)
         except urllib.error.HTTPError as refusal:
-            error = OSError("%s answers %d: %s" % (service, refusal.code, json.load(refusal)["error"]))
+            text = refusal.read().decode().strip()
+            error = OSError("%s answers %d: %s" % (service, refusal.code, json.loads(text)["error"] if text.startswith("{") else text))
         except OSError as problem:
             error = problem
     raise error

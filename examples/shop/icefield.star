@@ -1,12 +1,12 @@
 # A small shop: programs that find each other through the files Icefield gives them, and one that watches the machines.
 #
-#   web ──▶ api ──▶ store ◀── migrate       monitor
-#   worker ──┘
+#   public ──▶ web ──▶ api ──▶ store ◀── migrate       monitor
+#              worker ──┘
 #
 # The store has its orders on a volume, and runs statements for whoever knows its password, a secret. They start in order:
 # the store, the job that makes its tables, then what needs these.
 #
-# Start it with `icefield dev examples/shop`, then open the address that `icefield status web` shows, and the dashboard.
+# Start it with `icefield dev examples/shop`, then open https://shop.localhost:8443/ and the dashboard.
 # After `icefield apply examples/shop -D release=faulty`, orders fail.
 
 load("lib.star", "python_service")
@@ -95,14 +95,13 @@ service(
     volumes = {"data": volume()},
 )
 
-# The way in for visitors. Try -D site=shop.localhost
-site = var("site", default = "")
-if site:
-    gateway("public",
-        on = {"tier": "front"},
-        routes = [route(site, to = "web", compress = True, fallback = page("<h1>Back soon</h1>"))],
-        tls = acme("ops@example.com"),
-    )
+# The way in for visitors. With a name of your own, such as -D site=shop.example.com, it gets a certificate from Let's Encrypt.
+site = var("site", default = "shop.localhost")
+gateway("public",
+    on = {"tier": "front"},
+    routes = [route(site, to = "web", compress = True, fallback = page("<h1>Back soon</h1>"))],
+    tls = "self-signed" if site.endswith(".localhost") else acme("ops@example.com"),
+)
 
 # The machines' own metrics, for a Prometheus. On Debian: -D node_exporter=prometheus-node-exporter
 exporter = var("node_exporter", default = "")
@@ -117,3 +116,11 @@ if exporter:
         health = tcp("http"),
         metrics = http("/metrics", port = "http"),
     )
+
+# All calls between the programs are encrypted, and only these are allowed. A Prometheus must reach the exporter directly.
+mesh(mtls = "strict", exclude = ["node-exporter"] if exporter else [])
+allow("public", to = "web")
+allow("web", to = "api", paths = ["/items", "/orders"])
+allow("batch/worker", to = "api", methods = ["POST"])
+allow("api", to = "store")
+allow("migrate", to = "store")

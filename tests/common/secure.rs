@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -18,13 +19,20 @@ pub(crate) struct SecureCluster {
     pub(crate) environment: TestEnvironment,
     processes: BTreeMap<String, Child>,
     ports: BTreeMap<String, u16>,
+    /// The address of all servers.
+    host: Ipv4Addr,
 }
 
 impl SecureCluster {
     /// Starts a cluster with one server, "s1". The user of this environment is logged in as its first admin.
     pub(crate) fn start() -> Self {
+        Self::start_at(Ipv4Addr::LOCALHOST)
+    }
+
+    /// Like [`start`](Self::start), with the servers at another address of this machine.
+    pub(crate) fn start_at(host: Ipv4Addr) -> Self {
         let mut cluster =
-            Self { environment: TestEnvironment::new(), processes: BTreeMap::new(), ports: BTreeMap::new() };
+            Self { environment: TestEnvironment::new(), processes: BTreeMap::new(), ports: BTreeMap::new(), host };
         cluster.server("s1", &["--new-cluster"]);
         let token = cluster.data("s1").join("admin-token");
         wait_for("the first admin's token", || token.exists());
@@ -39,7 +47,7 @@ impl SecureCluster {
     /// Returns the address of a server, whether it runs or not.
     pub(crate) fn address(&mut self, server: &str) -> String {
         let port = *self.ports.entry(server.to_owned()).or_insert_with(reserved_port);
-        format!("127.0.0.1:{port}")
+        format!("{}:{port}", self.host)
     }
 
     /// Gives a stopped server another address for its next start.
@@ -187,7 +195,7 @@ impl SecureCluster {
     }
 
     pub(crate) fn url(&self, server: &str) -> String {
-        format!("https://127.0.0.1:{}", self.ports[server])
+        format!("https://{}:{}", self.host, self.ports[server])
     }
 
     pub(crate) fn data(&self, name: &str) -> PathBuf {

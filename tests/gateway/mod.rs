@@ -2,6 +2,7 @@
 
 mod certificates;
 mod changes;
+mod envoy;
 mod hostile;
 mod routes;
 
@@ -32,10 +33,10 @@ backend("api")
     environment.write("icefield.star", &text)
 }
 
-/// One replica of a gateway.
-struct Entrance {
+/// One replica, usually of a gateway.
+pub(crate) struct Entrance {
     address: String,
-    replica: Value,
+    pub(crate) replica: Value,
 }
 
 /// The answer that curl has got.
@@ -49,7 +50,7 @@ struct Answer {
 }
 
 impl Entrance {
-    fn all(cluster: &DevCluster<'_>, name: &str) -> Vec<Self> {
+    pub(crate) fn all(cluster: &DevCluster<'_>, name: &str) -> Vec<Self> {
         let status = cluster.status();
         let one = |replica: &Value| {
             let node = status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == replica["node"]).unwrap();
@@ -58,12 +59,12 @@ impl Entrance {
         service(&status, name)["replicas"].as_array().unwrap().iter().map(one).collect()
     }
 
-    fn of(cluster: &DevCluster<'_>, name: &str) -> Self {
+    pub(crate) fn of(cluster: &DevCluster<'_>, name: &str) -> Self {
         Self::all(cluster, name).remove(0)
     }
 
     /// Returns the address of one of its ports.
-    fn at(&self, port: &str) -> String {
+    pub(crate) fn at(&self, port: &str) -> String {
         format!("{}:{}", self.address, self.replica["ports"][port])
     }
 

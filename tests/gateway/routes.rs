@@ -6,7 +6,7 @@ use super::{Entrance, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, example};
 
-const ROUTES: &str = r#"
+pub(super) const ROUTES: &str = r#"
 backend("off", replicas = 0)
 gateway("public", on = {"role": "edge"}, http = dynamic(), https = dynamic(), tls = "self-signed", allow_http = True, routes = [
     route("a.test", to = "web", compress = True, request_headers = {"X-Site": "a"}, response_headers = {"Server": "", "X-By": "ice"}),

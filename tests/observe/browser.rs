@@ -36,7 +36,8 @@ fn a_newcomer_finds_why_orders_fail_and_undoes_the_upgrade_with_chromium() {
     let after = |words: &str| {
         printed.lines().find_map(|line| line.trim().strip_prefix(words)).unwrap_or_else(|| panic!("{printed}"))
     };
-    run_script("shop.mjs", &environment, &[after("dashboard: "), after("web: ")]);
+    let web = format!("http://{}/", crate::gateway::Entrance::of(&cluster, "web").at("http"));
+    run_script("shop.mjs", &environment, &[after("dashboard: "), &web]);
     cluster.stop();
 }
 

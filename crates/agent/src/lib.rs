@@ -21,6 +21,7 @@ mod files;
 mod generation;
 mod guest;
 mod log_sinks;
+mod mesh;
 mod metrics;
 mod probe;
 mod process;

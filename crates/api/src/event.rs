@@ -49,11 +49,13 @@ pub enum EventKind {
     Note,
     /// An objective is about to be missed, or is safe again; or an alert was not delivered.
     Objective,
+    /// A service has made a call that no rule of the mesh allows.
+    Mesh,
 }
 
 impl EventKind {
     /// All kinds.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Apply,
         Self::Placement,
         Self::Replica,
@@ -65,6 +67,7 @@ impl EventKind {
         Self::Secret,
         Self::Note,
         Self::Objective,
+        Self::Mesh,
     ];
 
     /// Returns the kind's word in JSON.
@@ -81,6 +84,7 @@ impl EventKind {
             Self::Secret => "secret",
             Self::Note => "note",
             Self::Objective => "objective",
+            Self::Mesh => "mesh",
         }
     }
 }

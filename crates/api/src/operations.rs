@@ -17,18 +17,19 @@ use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, 
 use crate::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
-    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, Done, DrainReport, EndedLogs, EndpointChanges,
-    EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest, Follows,
-    GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer,
-    JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions,
-    LoginRequest, NodeAction, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest,
-    Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer, RebalanceProposal, RebalanceRequest,
-    RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, Releases, RenewAnswer, RenewRequest,
-    Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest,
-    RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList,
-    SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceDetail, ServiceEndpoints, ServiceExplanation,
-    SessionRequest, SshKeys, Status, Text, TimeSeries, TrustAnswer, TypedOperation, Usage, UserTokenRequest,
-    UserTokenRotation, UserTokens, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
+    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, DeniedCalls, Done, DrainReport, EndedLogs,
+    EndpointChanges, EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest,
+    Follows, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory,
+    JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginAnswer,
+    LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer,
+    NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer, RebalanceProposal,
+    RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, Releases, RenewAnswer,
+    RenewRequest, Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory,
+    RotateRequest, RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer,
+    SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest,
+    ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status, Text, TimeSeries,
+    TrustAnswer, TypedOperation, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice,
+    VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
 /// The query of an operation that reads something.
@@ -259,6 +260,11 @@ operations! {
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
     /// Returns the values of the secrets that the node's plan names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read);
+    /// Issues the certificate for the mesh of a service on the node.
+    IssueServiceCertificate(ServiceCertificateRequest) -> ServiceCertificate =
+        post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).changes_nothing();
+    /// Makes events of calls that no rule of the mesh allows, unless there have been many.
+    ReportDeniedCalls(DeniedCalls) -> Done = post("denied-calls", "/v1/nodes/{node}/denied-calls", Node, Write).changes_nothing();
     /// Lists the nodes that a node may fetch a closure from, nearest first.
     GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodePlan)
         .query(&[("hash", "The hash at the start of the closure's store path: 32 characters.")]);

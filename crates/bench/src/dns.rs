@@ -76,7 +76,15 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
         let endpoint = |index| {
             let address = format!("10.{}.{}.{index}", service / 250, service % 250);
             let ports = BTreeMap::from([(Name::new("http")?, 8_080)]);
-            Ok(Endpoint { index, node: Name::new("n1")?, address, ports, protocols: BTreeMap::new() })
+            Ok(Endpoint {
+                index,
+                node: Name::new("n1")?,
+                address,
+                ports,
+                protocols: BTreeMap::new(),
+                zone: None,
+                weight: None,
+            })
         };
         let endpoints: Result<Vec<Endpoint>, Failure> = ReplicaIndex::first(REPLICAS).map(endpoint).collect();
         zone.set(&format!("service-{service}").parse()?, &endpoints?);

@@ -34,6 +34,7 @@ mod server_group;
 mod sim;
 mod stall;
 mod stop;
+mod traffic;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -256,6 +257,9 @@ enum Figure {
     /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),
+    /// The gateway beside Envoy, HAProxy and nginx, the mesh beside two HAProxies, and requests that fail during changes. Needs root,
+    /// two processors, those three programs and h2load
+    Traffic(traffic::TrafficArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise
     Abuse {
@@ -292,6 +296,7 @@ fn main() -> ExitCode {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "it is a table, with an entry for each figure")]
 fn run(bench: &Bench) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -352,6 +357,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::Drivers(figure) => drivers::run(common, figure),
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             Figure::Push(arguments) => print(common, &push::measure(common, arguments).await?),
+            Figure::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),
             Figure::Abuse { requests, seed } => {
                 let abuse = abuse::measure(common, *requests, *seed).await?;
                 print(common, &abuse).and_then(|()| abuse.verdict())

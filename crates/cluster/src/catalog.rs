@@ -153,6 +153,8 @@ mod tests {
                 address: "10.0.0.1".into(),
                 ports: BTreeMap::new(),
                 protocols: BTreeMap::new(),
+                zone: None,
+                weight: None,
             };
             ReplicaIndex::first(count).map(endpoint).collect()
         };

@@ -71,6 +71,11 @@ impl<K: Ord + Clone> RateLimits<K> {
         Self { rate, begun: BTreeMap::new() }
     }
 
+    /// Returns true if an event is allowed for `key` at `now`.
+    pub fn has(&self, key: &K, now: Timestamp) -> bool {
+        self.begun.get(key).is_none_or(|limit| limit.has(now))
+    }
+
     /// Returns true if an event is allowed for `key` at `now`, and counts it.
     pub fn take(&mut self, key: &K, now: Timestamp) -> bool {
         if !self.begun.contains_key(key) {

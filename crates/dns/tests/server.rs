@@ -32,6 +32,8 @@ fn endpoints(replicas: u32) -> Vec<Endpoint> {
         address: format!("10.0.{}.{}", index / 250, index % 250),
         ports: BTreeMap::new(),
         protocols: BTreeMap::new(),
+        zone: None,
+        weight: None,
     };
     (0..replicas).map(endpoint).collect()
 }

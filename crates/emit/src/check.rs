@@ -46,7 +46,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
             let program = command.first().ok_or_else(|| EmitError::NoCommand { service: service.clone() })?;
             program_name(service, program)
         }
-        Run::Gateway {} => Err(EmitError::Gateway { service: service.clone() }),
+        Run::Gateway {} | Run::Mesh {} => Err(EmitError::Gateway { service: service.clone() }),
         Run::Package { .. } => Err(EmitError::OwnFiles { service: service.clone() }),
         Run::Container(container) => {
             agents_only(service, sandbox::unwritable_of_container(container))?;

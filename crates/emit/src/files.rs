@@ -71,7 +71,12 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
         let is_refused = match unit.run {
             Run::Microvm { .. } => true,
             Run::Nixos { .. } => is_secret(file),
-            Run::Exec { .. } | Run::Package { .. } | Run::Nix { .. } | Run::Container { .. } | Run::Gateway {} => false,
+            Run::Exec { .. }
+            | Run::Package { .. }
+            | Run::Nix { .. }
+            | Run::Container { .. }
+            | Run::Gateway {}
+            | Run::Mesh {} => false,
         };
         if is_refused {
             return Err(EmitError::File { service, file: file_path, kind: unit.run.kind() });

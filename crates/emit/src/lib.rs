@@ -12,6 +12,7 @@
 mod calendar;
 mod check;
 mod emitter;
+mod envoy;
 mod error;
 mod file;
 mod files;
@@ -29,6 +30,7 @@ mod target_writer;
 mod volumes;
 
 pub use emitter::{Emitter, emit};
+pub use envoy::{EnvoyGateway, EnvoyResources};
 pub use error::EmitError;
 pub use file::{File, Tree};
 pub use limits::{cpu_weight, kill_mode, stop_timeout};

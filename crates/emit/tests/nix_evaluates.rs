@@ -67,7 +67,9 @@ fn every_replica_is_a_unit_with_its_command_and_variables_with_nix() {
                     assert_eq!(found["environment"], json!({}));
                     [argv, command].concat()
                 }
-                Run::Package { .. } | Run::Nixos { .. } | Run::Microvm { .. } | Run::Gateway {} => continue,
+                Run::Package { .. } | Run::Nixos { .. } | Run::Microvm { .. } | Run::Gateway {} | Run::Mesh {} => {
+                    continue;
+                }
             };
             assert_eq!(exec_start(), argv, "{unit_name}");
             if !matches!(unit.run, Run::Container { .. }) {

@@ -27,6 +27,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
             "member",
             "cache",
             "compile",
+            "xds",
         ],
     ),
     ("Administer a cluster", &["token", "security", "audit", "backup", "restore", "recover", "ca"]),

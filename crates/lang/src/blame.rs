@@ -60,6 +60,10 @@ fn culprit<'a>(declarations: &'a Declarations, path: &'a str) -> Option<Culprit<
     } else {
         let kind = Kind::from_field(head)?;
         let (name, rest) = rest.split_once('.').unwrap_or((rest, "name"));
+        if let Some(at) = rest.strip_prefix("allow.") {
+            let origin = declarations.rule_origins.get(name)?.get(at.parse::<usize>().ok()?)?;
+            return Some(Culprit { kind: Some(kind), origin, field: "allow", key: None });
+        }
         (Some(kind), declarations.origin(kind, name)?, rest)
     };
     // The argument `env` sets both `env` and `secret_env` of the spec.
@@ -83,11 +87,12 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
             && matches!(field, "resources" | "volumes");
     let refers = label
         || resource
-        || matches!(field, "uses" | "after" | "base" | "tolerate" | "namespace" | "services" | "routes");
+        || matches!(field, "uses" | "after" | "base" | "tolerate" | "namespace" | "services" | "routes" | "allow");
     let consequence = match field {
         "run" | "env" | "health" => is_service && broken(&["ports", "env", "files"]),
         "files" => broken(&["ports", "volumes", "env"]) || declarations.any_broken(Kind::Services, "ports"),
         "routes" => ["name", "ports"].into_iter().any(|field| declarations.any_broken(Kind::Services, field)),
+        "allow" => ["ports", "uses", "files"].into_iter().any(|field| declarations.any_broken(Kind::Services, field)),
         "tls" => broken(&["routes"]),
         "metrics" => broken(&["ports"]),
         "deadline" | "name" => broken(&["metrics"]),

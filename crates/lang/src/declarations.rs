@@ -5,6 +5,7 @@ use icefield_spec::{Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota,
 
 use crate::call::Call;
 use crate::call_site::{CallSite, Location, Step};
+use crate::functions::mesh::LooseRule;
 use crate::functions::objective::LooseObjective;
 use crate::report::Report;
 
@@ -22,6 +23,10 @@ pub(crate) struct Declarations {
     pub(crate) telemetry: Option<Origin>,
     /// The objectives that are not part of their services yet.
     pub(crate) objectives: Vec<LooseObjective>,
+    /// The rules of the mesh that are not part of their services yet.
+    pub(crate) rules: Vec<LooseRule>,
+    /// The calls that declared the rules of each service, in their order.
+    pub(crate) rule_origins: HashMap<ServiceName, Vec<Origin>>,
     origins: HashMap<(Kind, ServiceName), Origin>,
     /// The fields that are invalid in at least one declaration of a kind. A declaration without a valid name is not in
     /// the spec at all.
@@ -69,6 +74,8 @@ impl Default for Declarations {
             policy: None,
             telemetry: None,
             objectives: Vec::new(),
+            rules: Vec::new(),
+            rule_origins: HashMap::new(),
             origins: HashMap::new(),
             broken: HashSet::new(),
             count: 0,

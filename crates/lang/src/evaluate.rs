@@ -4,6 +4,7 @@ use icefield_spec::{Spec, nearest};
 use serde::{Deserialize, Serialize};
 
 use crate::blame::blame;
+use crate::functions::mesh::complete_mesh;
 use crate::functions::objective::attach_objectives;
 use crate::module::Modules;
 use crate::session::Session;
@@ -90,6 +91,7 @@ pub(crate) fn evaluate_for(
 fn validate(session: &Session<'_>, root: &str) {
     session.declarations.borrow_mut().incomplete = !session.diagnostics.borrow().is_empty();
     attach_objectives(session);
+    complete_mesh(session);
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
         let message = format!("{root} does not name the cluster");

@@ -11,6 +11,7 @@ mod health;
 mod job;
 mod log_sink;
 mod machine;
+pub(crate) mod mesh;
 mod microvm;
 mod module;
 mod namespace;
@@ -128,6 +129,8 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &route::PAGE,
     &route::BASIC_AUTH,
     &route::FORWARD_AUTH,
+    &mesh::MESH,
+    &mesh::ALLOW,
     &log_sink::LOG_SINK,
     &log_sink::LOKI,
     &log_sink::OTLP,

@@ -36,6 +36,7 @@ pub(crate) fn left_out(file: &Spec) -> Option<String> {
         ("placement()", file.policy != Default::default()),
         ("push()", file.push.is_some()),
         ("telemetry()", file.telemetry.is_some()),
+        ("mesh()", file.mesh.is_some()),
     ];
     let kinds: Vec<&str> = kinds.into_iter().filter_map(|(kind, is_there)| is_there.then_some(kind)).collect();
     (!kinds.is_empty()).then(|| format!("left out, because the fleet declares them: {}", kinds.join(", ")))

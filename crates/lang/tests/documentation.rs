@@ -27,7 +27,8 @@ fn works(name: &str, text: &str) {
     let namespace = if name == "namespace" { "" } else { "namespace(\"team-a\")\n" };
     let has_job = text.contains("job(\"migrate\", run");
     let job = if has_job { "" } else { "job(\"migrate\", run = exec([\"true\"]))\n" };
-    let evaluation = run(&format!("{cluster}{base}{namespace}{job}{text}{SURROUNDINGS}"), &[]);
+    let mesh = if name == "allow" && !text.contains("mesh()") { "mesh()\n" } else { "" };
+    let evaluation = run(&format!("{cluster}{base}{namespace}{job}{mesh}{text}{SURROUNDINGS}"), &[]);
     assert!(evaluation.spec.is_some() && evaluation.diagnostics.is_empty(), "{}", rendered(&evaluation));
 }
 
@@ -106,6 +107,7 @@ fn every_default_means_the_same_as_nothing() {
                 "volume" => format!("service(\"web\", run = exec([\"true\"]), volumes = {{\"data\": {call}}})"),
                 "balance" => format!("placement(balance = [{call}])"),
                 "cron" => format!("job(\"report\", run = exec([\"true\"]), schedule = {call})"),
+                "allow" => format!("mesh()\n{call}"),
                 "container" => format!("service(\"web\", run = {call})"),
                 _ => call,
             };

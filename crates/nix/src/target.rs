@@ -251,7 +251,7 @@ impl Collector<'_, '_> {
                     }
                     self.writer.guest(&what, system, machine)?
                 }
-                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} => continue,
+                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} | Run::Mesh {} => continue,
             };
             self.add(kind, name, system, files, inputs);
         }

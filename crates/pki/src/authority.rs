@@ -7,6 +7,7 @@ use rcgen::{
     KeyUsagePurpose, SanType, SerialNumber,
 };
 use ring::rand::{SecureRandom, SystemRandom};
+use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
@@ -76,6 +77,19 @@ impl Authority {
         validity: Duration,
         now: Timestamp,
     ) -> Result<Chain, PkiError> {
+        let holder =
+            (subject(identity.organization(), identity.name().as_str()), names(identity.uri(), identity.dns_names())?);
+        Chain::new(vec![self.sign(request, holder, validity, now)?, self.certificate.der().clone()])
+    }
+
+    /// Signs a certificate with this subject and these alternative names.
+    pub(crate) fn sign(
+        &self,
+        request: &SigningRequest,
+        holder: (DistinguishedName, Vec<SanType>),
+        validity: Duration,
+        now: Timestamp,
+    ) -> Result<CertificateDer<'static>, PkiError> {
         let public_key = request.public_key()?;
         let at = seconds(now)?;
         let [starts, ends] = self.certificate.validity;
@@ -83,15 +97,14 @@ impl Authority {
             return Err(PkiError::AuthorityExpired);
         }
         let mut params = params(now, at.saturating_add(whole(validity)).min(ends))?;
-        params.distinguished_name = subject(identity.organization(), identity.name().as_str());
-        params.subject_alt_names = names(identity)?;
+        (params.distinguished_name, params.subject_alt_names) = holder;
+        params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::from_pem(&self.key)?;
         let issuer = Issuer::from_ca_cert_der(self.certificate.der(), key.inner()).map_err(unwritable)?;
-        let leaf = params.signed_by(&public_key, &issuer).map_err(unwritable)?;
-        Chain::new(vec![leaf.der().clone(), self.certificate.der().clone()])
+        Ok(params.signed_by(&public_key, &issuer).map_err(unwritable)?.der().clone())
     }
 
     /// Returns its certificate.
@@ -145,16 +158,16 @@ fn params(now: Timestamp, ends: i64) -> Result<CertificateParams, PkiError> {
     Ok(params)
 }
 
-fn subject(organization: &str, common_name: &str) -> DistinguishedName {
+pub(crate) fn subject(organization: &str, common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, organization);
     name.push(DnType::CommonName, common_name);
     name
 }
 
-fn names(identity: &Identity) -> Result<Vec<SanType>, PkiError> {
-    let uri = identity.uri().try_into().map(SanType::URI);
-    let dns = identity.dns_names().into_iter().map(|name| name.try_into().map(SanType::DnsName));
+pub(crate) fn names(uri: String, dns: Vec<String>) -> Result<Vec<SanType>, PkiError> {
+    let uri = uri.try_into().map(SanType::URI);
+    let dns = dns.into_iter().map(|name| name.try_into().map(SanType::DnsName));
     std::iter::once(uri).chain(dns).collect::<Result<_, _>>().map_err(unwritable)
 }
 

@@ -81,6 +81,7 @@ mod pem;
 mod request;
 mod revocations;
 mod schema;
+mod service;
 mod tls;
 mod token;
 
@@ -98,6 +99,7 @@ pub use peer_policy::{PeerPolicy, PeerRefused, SharedPolicy};
 pub use request::SigningRequest;
 pub use revocations::Revocations;
 pub use rustls;
+pub use service::{ServiceCredential, parse_port_name, port_name, service_of};
 pub use tls::{
     ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, server_config,
     untrusting_config,

@@ -5,8 +5,8 @@ use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, Unit};
 
 use crate::{
-    GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedReplica,
-    PlannedUnit, SETTINGS_SCHEMA,
+    Endpoint, GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh,
+    PlannedReplica, PlannedUnit, SETTINGS_SCHEMA,
 };
 
 /// The inputs of node plans, besides the placement.
@@ -65,6 +65,8 @@ pub fn node_plan<'a>(
         fetches: BTreeMap::new(),
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
+        mesh: None,
+        zone: None,
     };
     for (replica, assignment) in replicas {
         let Some(unit) = fleet.units.get(&assignment.revision) else { continue };
@@ -106,7 +108,9 @@ pub fn node_plan<'a>(
     if !plan.log_sinks.is_empty() {
         plan.schema = LOG_SINKS_SCHEMA;
     }
-    if !plan.gateways.is_empty() {
+    plan.mesh = PlannedMesh::of(fleet.spec, &plan).map(Arc::new);
+    if !plan.gateways.is_empty() || plan.mesh.is_some() {
+        plan.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
         plan.schema = GATEWAYS_SCHEMA;
     }
     plan

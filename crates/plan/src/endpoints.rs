@@ -22,6 +22,17 @@ pub struct Endpoint {
     /// The protocols of those ports that are not for both TCP and UDP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub protocols: BTreeMap<Name, Protocols>,
+    /// The zone of its node. Only nodes with a proxy are told.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Its share of the service's requests, relative to the weights of the others. Absent while all have the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u16>,
+}
+
+impl Endpoint {
+    /// The label of nodes that [`Self::zone`] is the value of.
+    pub const ZONE: &str = "zone";
 }
 
 /// Returns the endpoints of all placed replicas of `service`, ordered by index, without the protocols of their ports.
@@ -33,6 +44,8 @@ pub fn endpoints(service: &str, placement: &Placement, address: &dyn Fn(&Name) -
         address: address(&assignment.node),
         ports: assignment.ports.clone(),
         protocols: BTreeMap::new(),
+        zone: None,
+        weight: None,
     });
     all.collect()
 }
@@ -49,6 +62,8 @@ pub fn endpoints_in(plans: &[NodePlan]) -> BTreeMap<ServiceName, Vec<Endpoint>> 
                 address: plan.address.clone(),
                 ports: planned.ports.clone(),
                 protocols: plan.unit(replica).map(|planned| planned.unit.port_protocols()).unwrap_or_default(),
+                zone: None,
+                weight: None,
             };
             all.entry(replica.service.clone()).or_default().push(endpoint);
         }

@@ -10,6 +10,7 @@ mod diff;
 mod endpoints;
 mod generation;
 mod generation_number;
+mod mesh;
 mod node_plan;
 mod volume_folder;
 
@@ -19,6 +20,7 @@ pub use endpoints::{Endpoint, endpoints, endpoints_in};
 pub use generation::Generation;
 pub use generation_number::GenerationNumber;
 pub use icefield_placement::ReplicaId;
+pub use mesh::PlannedMesh;
 pub use node_plan::{
     GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, MOVES_SCHEMA, NAMESPACES_SCHEMA, NEWEST_PLAN_SCHEMA, NodePlan, PLAN_SCHEMA,
     PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, RESTARTS_SCHEMA, SETTINGS_SCHEMA, VOLUMES_SCHEMA,

@@ -9,7 +9,7 @@ use icefield_spec::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::VolumeFolder;
+use crate::{PlannedMesh, VolumeFolder};
 
 /// The node plan schema version that every agent can read.
 pub const PLAN_SCHEMA: u32 = 1;
@@ -32,7 +32,7 @@ pub const MOVES_SCHEMA: u32 = 6;
 /// The schema version that added [`NodePlan::log_sinks`].
 pub const LOG_SINKS_SCHEMA: u32 = 6;
 
-/// The schema version that added [`NodePlan::gateways`].
+/// The schema version that added [`NodePlan::gateways`], [`NodePlan::mesh`] and [`NodePlan::zone`].
 pub const GATEWAYS_SCHEMA: u32 = 7;
 
 /// The newest schema version. Each plan uses the lowest version that can express it, so that older agents can read it as long as possible.
@@ -76,6 +76,12 @@ pub struct NodePlan {
     /// The routes of those replicas that are gateways, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub gateways: BTreeMap<ServiceName, PlannedGateway>,
+    /// The part of the mesh that concerns these replicas, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesh: Option<Arc<PlannedMesh>>,
+    /// The node's zone, if it has a proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 /// The part of a gateway that changes while its replicas keep running.

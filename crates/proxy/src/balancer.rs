@@ -1,153 +1,244 @@
 //! The choice of a replica for a request or a connection.
 
 use std::cell::RefCell;
-use std::io;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
-use tokio::net::TcpStream;
 
-use crate::http::Pool;
-use crate::{listener, lock};
+use crate::lock;
+use crate::replica::{Load, Replica};
 
 /// The most replicas that one request or connection tries.
 pub(crate) const ATTEMPTS: usize = 3;
-/// The longest wait for a connection. It has room for one repeated SYN.
-const CONNECT: Duration = Duration::from_millis(1_500);
-/// The time for which a replica that refused a connection is avoided. By then the cluster knows if it is gone.
-const EJECTION: Duration = Duration::from_secs(3);
+/// The most by which latency shifts the load between two replicas. A few slow requests must not drive all others to one replica.
+const MAX_SHIFT: f32 = 8.0;
+/// The load from which a replica is compared with those of other zones, whatever its latency is.
+const BUSY: u32 = 16;
 
 thread_local! {
     static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_entropy());
 }
 
-/// One port of one replica.
-pub(crate) struct Replica {
-    pub(crate) address: SocketAddr,
-    pub(crate) pool: Pool,
-    /// The number of [`Load`]s.
-    load: AtomicU32,
-    is_ejected: AtomicBool,
-    ejected_at: Mutex<Instant>,
-}
-
-/// A request or a connection that a replica has to do with.
-pub(crate) struct Load(pub(crate) Arc<Replica>);
-
-/// The services of a route, each with its weight and its healthy replicas.
-#[derive(Default)]
+/// The healthy replicas that a route or an address of the mesh leads to.
+#[derive(Clone, Default)]
 pub(crate) struct Balancer {
-    pub(crate) services: Vec<(u16, Arc<[Arc<Replica>]>)>,
+    /// The groups, each with its share of the traffic.
+    groups: Vec<(f32, Arc<Group>)>,
 }
 
-impl Replica {
-    pub(crate) fn new(address: SocketAddr) -> Self {
-        let (pool, load, is_ejected) = Default::default();
-        Self { address, pool, load, is_ejected, ejected_at: Mutex::new(Instant::now()) }
-    }
-
-    /// Opens a connection. If that fails, the replica is ejected.
-    pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let result = tokio::time::timeout(CONNECT, TcpStream::connect(self.address)).await;
-        let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        if let Err(error) = &result {
-            *lock(&self.ejected_at) = Instant::now();
-            if !self.is_ejected.swap(true, Relaxed) {
-                tracing::warn!("{} is avoided for now: {error}", self.address);
-            }
-        }
-        let socket = result?;
-        listener::tune(&socket)?;
-        Ok(socket)
-    }
-
-    /// Readmits the replica if its ejection is over, and closes connections that nobody has needed.
-    pub(crate) fn sweep(&self, now: Instant) {
-        if now.duration_since(*lock(&self.ejected_at)) > EJECTION {
-            self.is_ejected.store(false, Relaxed);
-        }
-        self.pool.sweep(now);
-    }
+/// The replicas of one service that have the same weight.
+#[derive(Default)]
+struct Group {
+    /// Those in the proxy's own zone.
+    near: Vec<Arc<Replica>>,
+    far: Vec<Arc<Replica>>,
 }
 
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.0.load.fetch_sub(1, Relaxed);
-    }
+/// A replica as the servers list it.
+pub(crate) struct Candidate {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) weight: u16,
+    pub(crate) is_near: bool,
 }
 
 impl Balancer {
-    /// Picks a service by weight, and the less loaded of two random replicas of it (Mitzenmacher, 2001). Replicas that were `tried` or are
-    /// ejected are taken only if there is no other one. Returns `None` if no service has a replica.
-    pub(crate) fn pick(&self, tried: &[SocketAddr]) -> Option<Load> {
-        let is_new = |replica: &Replica| !tried.contains(&replica.address);
-        let replica = RANDOM.with_borrow_mut(|random| {
-            self.pick_among(random, |replica| is_new(replica) && !replica.is_ejected.load(Relaxed))
-                .or_else(|| self.pick_among(random, is_new))
-                .or_else(|| self.pick_among(random, |_| true))
-        })?;
-        replica.load.fetch_add(1, Relaxed);
-        Some(Load(Arc::clone(replica)))
+    /// Creates the balancer of one service.
+    pub(crate) fn of(candidates: impl IntoIterator<Item = Candidate>) -> Self {
+        let (mut groups, mut total) = (BTreeMap::<u16, Group>::new(), 0.0);
+        for Candidate { replica, weight, is_near } in candidates {
+            let group = groups.entry(weight).or_default();
+            if is_near { &mut group.near } else { &mut group.far }.push(replica);
+            total += f32::from(weight);
+        }
+        let share = |weight, group: &Group| f32::from(weight) * group.replicas().count() as f32 / f32::max(total, 1.0);
+        Self { groups: groups.into_iter().map(|(weight, group)| (share(weight, &group), Arc::new(group))).collect() }
     }
 
-    fn pick_among(&self, random: &mut SmallRng, admits: impl Fn(&Replica) -> bool) -> Option<&Arc<Replica>> {
-        let (mut total, mut chosen) = (0, None);
-        for (weight, replicas) in self.services.iter().filter(|(weight, replicas)| *weight > 0 && !replicas.is_empty())
-        {
-            let mut draw = || {
-                let (before, after) = replicas.split_at(random.gen_range(0..replicas.len()));
-                after.iter().chain(before).find(|replica| admits(replica))
-            };
-            let Some((first, second)) = draw().zip(draw()) else { continue };
-            // Each service replaces the choice so far with the chance that leaves all with their shares.
-            total += u32::from(*weight);
-            if random.gen_range(0..total) < u32::from(*weight) {
-                chosen = Some(if second.load.load(Relaxed) < first.load.load(Relaxed) { second } else { first });
+    /// Joins the balancers of services, each with its weight.
+    pub(crate) fn weighted(services: impl IntoIterator<Item = (u16, Self)>) -> Self {
+        let scaled = |(weight, own): (u16, Self)| {
+            own.groups.into_iter().map(move |(share, group)| (share * f32::from(weight), group))
+        };
+        Self { groups: services.into_iter().filter(|(weight, _)| *weight > 0).flat_map(scaled).collect() }
+    }
+
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = &Arc<Replica>> {
+        self.groups.iter().flat_map(|(_, group)| group.replicas())
+    }
+
+    /// Picks a group by its share, and a replica of it. Replicas that were `tried` or are ejected are taken only if there is no other
+    /// one. Returns `None` if there is no replica.
+    pub(crate) fn pick(&self, tried: &[SocketAddr], now: Instant) -> Option<Load> {
+        let is_new = |replica: &Replica| !tried.contains(&replica.address);
+        let replica = RANDOM.with_borrow_mut(|random| {
+            self.pick_among(random, now, &|replica| is_new(replica) && !replica.is_ejected())
+                .or_else(|| self.pick_among(random, now, &is_new))
+                .or_else(|| self.pick_among(random, now, &|_| true))
+        });
+        replica.map(Load::of)
+    }
+
+    fn pick_among(&self, random: &mut SmallRng, now: Instant, admits: Filter<'_>) -> Option<&Arc<Replica>> {
+        let (mut total, mut chosen) = (0.0, None);
+        for (share, group) in &self.groups {
+            let Some(replica) = group.pick(random, now, admits) else { continue };
+            // Each group replaces the choice so far with the chance that leaves all with their shares.
+            total += share;
+            if chosen.is_none() || random.gen_range(0.0..1.0) * total < *share {
+                chosen = Some(replica);
             }
         }
         chosen
     }
+
+    /// Records a failed request. An outlier is ejected, unless that would leave fewer than half of the replicas: then the fault is
+    /// hardly its own, and the rest could not carry the load.
+    pub(crate) fn add_failure(&self, replica: &Replica, latency: Duration, now: Instant) {
+        let is_outlier = lock(&replica.record).add_failure(latency, now);
+        if is_outlier && self.replicas().filter(|other| other.is_ejected()).count() < self.replicas().count() / 2 {
+            replica.eject(&"it has failed several requests in a row");
+        }
+    }
+}
+
+type Filter<'a> = &'a dyn Fn(&Replica) -> bool;
+
+impl Group {
+    fn replicas(&self) -> impl Iterator<Item = &Arc<Replica>> {
+        self.near.iter().chain(&self.far)
+    }
+
+    /// Picks a replica of the own zone, unless that is about to be overloaded and another zone does better.
+    fn pick(&self, random: &mut SmallRng, now: Instant, admits: Filter<'_>) -> Option<&Arc<Replica>> {
+        let Some(near) = best_of_two(&self.near, random, now, admits) else {
+            return best_of_two(&self.far, random, now, admits);
+        };
+        let spills =
+            !self.far.is_empty() && (near.load() >= BUSY || random.gen_range(0.0..1.0) < lock(&near.record).excess());
+        let far = spills.then(|| best_of_two(&self.far, random, now, admits)).flatten();
+        Some(far.map_or(near, |far| cheaper(near, far, random, now)))
+    }
+}
+
+/// Returns the cheaper of two random replicas (Mitzenmacher, 2001).
+fn best_of_two<'r>(
+    replicas: &'r [Arc<Replica>],
+    random: &mut SmallRng,
+    now: Instant,
+    admits: Filter<'_>,
+) -> Option<&'r Arc<Replica>> {
+    let count = replicas.len();
+    let mut draw = |first: usize, among: usize| {
+        let start = random.gen_range(0..among.max(1));
+        (0..among).map(|step| (first + (start + step) % among) % count).find(|at| admits(&replicas[*at]))
+    };
+    let one = draw(0, count)?;
+    let other = draw(one + 1, count - 1);
+    Some(other.map_or(&replicas[one], |other| cheaper(&replicas[one], &replicas[other], random, now)))
+}
+
+/// Returns the replica with the lower product of load and latency.
+fn cheaper<'r>(
+    one: &'r Arc<Replica>,
+    other: &'r Arc<Replica>,
+    random: &mut SmallRng,
+    now: Instant,
+) -> &'r Arc<Replica> {
+    let [own, others] = [one, other].map(|replica| {
+        let record = lock(&replica.record);
+        // A new replica competes on equal terms in a rising part of the comparisons, and otherwise wins only against a busy one.
+        let is_cold = random.gen_range(0.0..1.0) >= record.warmth(now);
+        (record.latency(now), (replica.load() + 1) as f32, is_cold)
+    });
+    let shift = match (own.2, others.2) {
+        (true, false) => MAX_SHIFT,
+        (false, true) => 1.0 / MAX_SHIFT,
+        _ => (own.0 / others.0).clamp(1.0 / MAX_SHIFT, MAX_SHIFT),
+    };
+    if own.1 * shift <= others.1 { one } else { other }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn balancer(services: &[(u16, &[u16])]) -> Balancer {
-        let replica = |port: &u16| Arc::new(Replica::new(([127, 0, 0, 1], *port).into()));
-        Balancer {
-            services: services.iter().map(|(weight, ports)| (*weight, ports.iter().map(replica).collect())).collect(),
-        }
+    const MS: Duration = Duration::from_millis(1);
+
+    fn replica(port: u16, is_new: bool) -> Arc<Replica> {
+        Arc::new(Replica::new(([127, 0, 0, 1], port).into(), None, is_new))
     }
 
-    fn share(balancer: &Balancer, tried: &[SocketAddr], port: u16) -> usize {
-        (0..20_000).filter(|_| balancer.pick(tried).unwrap().0.address.port() == port).count() / 200
+    /// Returns the balancer of replicas, each with its weight and true if it is near.
+    fn of(replicas: &[(&Arc<Replica>, u16, bool)]) -> Balancer {
+        Balancer::of(replicas.iter().map(|&(replica, weight, is_near)| Candidate {
+            replica: Arc::clone(replica),
+            weight,
+            is_near,
+        }))
+    }
+
+    /// Returns the percentage of picks that go to a replica.
+    fn share(balancer: &Balancer, replica: &Replica, now: Instant) -> usize {
+        (0..20_000).filter(|_| balancer.pick(&[], now).unwrap().0.address == replica.address).count() / 200
     }
 
     #[test]
-    fn services_with_replicas_share_the_traffic_by_weight() {
-        let balancer = balancer(&[(3, &[1, 2]), (50, &[]), (1, &[3]), (0, &[4])]);
-        assert!((22..28).contains(&share(&balancer, &[], 3)));
-        assert_eq!(share(&balancer, &[], 4), 0);
-        assert!(self::balancer(&[(1, &[])]).pick(&[]).is_none());
+    fn services_and_replicas_share_the_traffic_by_weight() {
+        let ([old, canary, other, off], now) = ([1, 2, 3, 4].map(|port| replica(port, false)), Instant::now());
+        let (web, one) = (of(&[(&old, 9, true), (&canary, 1, false)]), |replica| of(&[(replica, 1, true)]));
+        let balancer = Balancer::weighted([(3, web), (50, of(&[])), (1, one(&other)), (0, one(&off))]);
+        assert!((22..28).contains(&share(&balancer, &other, now)) && (6..9).contains(&share(&balancer, &canary, now)));
+        assert_eq!(share(&balancer, &off, now), 0);
+        assert!(of(&[]).pick(&[], now).is_none());
+        assert_eq!(share(&of(&[(&canary, 0, true), (&old, 1, true)]), &canary, now), 0);
     }
 
     #[test]
-    fn busy_tried_and_ejected_replicas_are_avoided() {
-        let balancer = balancer(&[(1, &[1, 2])]);
-        let (first, second) = (&balancer.services[0].1[0], &balancer.services[0].1[1]);
-        let busy = balancer.pick(&[second.address]).unwrap();
-        assert!((22..28).contains(&share(&balancer, &[], 1)));
-        drop(busy);
-        first.is_ejected.store(true, Relaxed);
-        assert_eq!(share(&balancer, &[], 2), 100);
-        assert_eq!(share(&balancer, &[second.address], 1), 100);
-        first.sweep(Instant::now() + EJECTION * 2);
-        assert!((45..55).contains(&share(&balancer, &[], 1)));
+    fn busy_slow_and_tried_replicas_are_avoided_but_not_at_any_price() {
+        let ([one, other], now) = ([1, 2].map(|port| replica(port, false)), Instant::now());
+        let balancer = of(&[(&one, 1, true), (&other, 1, true)]);
+        assert!((45..55).contains(&share(&balancer, &one, now)));
+        let busy = balancer.pick(&[other.address], now).unwrap();
+        assert_eq!(share(&balancer, &one, now), 0);
+        lock(&other.record).add_success(5_000 * MS, now);
+        assert_eq!(share(&balancer, &one, now), 100);
+        let _more = [0; 8].map(|_| Load::of(&busy.0));
+        assert_eq!(share(&balancer, &one, now), 0);
+    }
+
+    #[test]
+    fn at_most_half_of_the_replicas_are_ejected_and_they_are_readmitted() {
+        let (all, now) = ([1, 2, 3, 4].map(|port| replica(port, false)), Instant::now());
+        let balancer = of(&all.each_ref().map(|replica| (replica, 1, true)));
+        all.iter().for_each(|replica| (0..5).for_each(|_| balancer.add_failure(replica, MS, now)));
+        assert_eq!(all.each_ref().map(|replica| share(&balancer, replica, now) > 0), [false, false, true, true]);
+        all[0].sweep(now + 2_000 * MS);
+        assert!(share(&balancer, &all[0], now) > 20);
+    }
+
+    #[test]
+    fn requests_stay_in_their_zone_until_it_slows_down() {
+        let ([near, far], now) = ([1, 2].map(|port| replica(port, false)), Instant::now());
+        let balancer = of(&[(&near, 1, true), (&far, 1, false)]);
+        let answer = |latency| (0..100).for_each(|_| lock(&near.record).add_success(latency, now));
+        answer(10 * MS);
+        assert_eq!(share(&balancer, &far, now), 0);
+        answer(42 * MS);
+        assert!((45..55).contains(&share(&balancer, &far, now)));
+        answer(10 * MS);
+        near.eject(&"a test");
+        assert_eq!(share(&balancer, &far, now), 100);
+    }
+
+    #[test]
+    fn a_new_replica_rises_to_its_share() {
+        let (old, new, now) = (replica(1, false), replica(2, true), Instant::now());
+        let balancer = of(&[(&old, 1, true), (&new, 1, true)]);
+        let [first, half, whole] = [0, 7_500, 15_000].map(|age| share(&balancer, &new, now + age * MS));
+        assert!((3..8).contains(&first) && (20..30).contains(&half) && (45..55).contains(&whole));
     }
 }

@@ -1,7 +1,5 @@
 //! The thread that reads the proxy's files whenever they change, and makes a new table of them.
 
-use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -9,15 +7,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use icefield_spec::{Backend, Name, ProxyConfig, ServiceName, ServiceRef};
+use icefield_spec::ProxyConfig;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify;
-use serde::Deserialize;
+use tokio::runtime::Handle;
 
 use crate::ProxyFiles;
-use crate::balancer::Replica;
 use crate::certificates::Certificates;
+use crate::directory::Directory;
 use crate::limits::RateLimiter;
+use crate::mesh::{Identities, MeshTable};
 use crate::table::{CurrentTable, Table};
 
 /// The time after which the table is made anew in any case, with fresh addresses for the nodes that have host names.
@@ -41,37 +40,30 @@ pub(crate) fn read_config(path: &Path) -> io::Result<ProxyConfig> {
         .map_err(|_| failed(&"its format is unknown"))
 }
 
-/// An entry of a file of endpoints.
-#[derive(Deserialize)]
-struct Endpoint {
-    address: String,
-    ports: BTreeMap<Name, u16>,
-}
-
 pub(crate) struct Follower {
     files: ProxyFiles,
     config: ProxyConfig,
     stamp: Option<FileStamp>,
     certificates: Arc<Certificates>,
     rates: Arc<RateLimiter>,
-    endpoints: HashMap<ServiceName, Vec<Endpoint>>,
-    /// The addresses of nodes by their host names.
-    hosts: HashMap<String, Option<IpAddr>>,
-    /// The replicas of the current table. The next one takes them over with their connections.
-    replicas: HashMap<SocketAddr, Arc<Replica>>,
+    identities: Arc<Identities>,
+    directory: Directory,
+    /// The runtime that serves the traffic.
+    runtime: Handle,
 }
 
 impl Follower {
     /// Reads the files, and starts the thread that follows them.
-    pub(crate) fn start(files: &ProxyFiles) -> io::Result<CurrentTable> {
+    pub(crate) fn start(files: &ProxyFiles, runtime: Handle) -> io::Result<CurrentTable> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok();
         let events = events.filter(|events| watch(events, files));
         let stamp = FileStamp::of(&files.config);
         let config = read_config(&files.config)?;
         let certificates = Arc::new(Certificates::of(&config));
-        let (rates, endpoints, hosts, replicas) = Default::default();
+        let identities = Arc::new(Identities::of(&config));
+        let (rates, directory) = Default::default();
         let mut follower =
-            Self { files: files.clone(), config, stamp, certificates, rates, endpoints, hosts, replicas };
+            Self { files: files.clone(), config, stamp, certificates, rates, identities, directory, runtime };
         let table = CurrentTable::new(follower.next_table());
         let current = table.clone();
         std::thread::Builder::new().name("follower".into()).spawn(move || follower.run(events.as_ref(), &current))?;
@@ -87,13 +79,13 @@ impl Follower {
             if is_due {
                 refreshed = now;
                 self.rates.sweep(now);
-                self.hosts.iter_mut().for_each(|(name, address)| *address = look_up(name).or(*address));
+                self.directory.refresh_hosts();
             }
             if has_changed || is_due {
                 self.reread_config();
                 current.set(self.next_table());
             }
-            self.replicas.values().for_each(|replica| replica.sweep(now));
+            self.directory.sweep(now);
         }
     }
 
@@ -104,7 +96,11 @@ impl Follower {
         }
         match read_config(&self.files.config) {
             Ok(config) => {
-                tracing::info!("the routes or certificates have changed");
+                // That of the mesh changes with each replica.
+                if config.mesh.is_none() {
+                    tracing::info!("the routes or certificates have changed");
+                }
+                self.identities = Arc::new(Identities::of(&config));
                 (self.certificates, self.config) = (Arc::new(Certificates::of(&config)), config);
             }
             Err(error) => tracing::warn!("the routes stay as they are: {error}"),
@@ -112,30 +108,18 @@ impl Follower {
     }
 
     fn next_table(&mut self) -> Table {
-        let services = self.config.gateway.services();
-        self.endpoints.retain(|service, _| services.contains(service));
-        for service in services {
-            let path = self.files.endpoints.join(format!("{}.json", ServiceRef::from(service.clone()).file_name()));
-            // The agent deletes the file of a service a moment before the routes to it go, so the last list stays.
-            if let Some(endpoints) = fs::read(path).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
-                self.endpoints.insert(service.clone(), endpoints);
-            }
+        let mut services = self.config.gateway.services();
+        services.extend(self.config.mesh.iter().flat_map(|mesh| mesh.targets.keys()));
+        self.directory.begin(&self.files.endpoints, &services, self.config.zone.as_deref());
+        let (certificates, rates) = (Arc::clone(&self.certificates), Arc::clone(&self.rates));
+        let mut table = Table::new(&self.config, certificates, rates, |backend| self.directory.balancer(backend));
+        if let Some(mesh) = &self.config.mesh {
+            table.mesh = MeshTable::new(mesh, Arc::clone(&self.identities), &mut self.directory);
         }
-        let mut before = std::mem::take(&mut self.replicas);
-        let mut lists = HashMap::new();
-        let mut replica = |backend: &Backend, endpoint: &Endpoint| {
-            let name = &endpoint.address;
-            let host =
-                name.parse().ok().or_else(|| *self.hosts.entry(name.clone()).or_insert_with(|| look_up(name)))?;
-            let address = SocketAddr::new(host, *backend.port_of(&endpoint.ports)?);
-            let known = || before.remove(&address).unwrap_or_else(|| Arc::new(Replica::new(address)));
-            Some(Arc::clone(self.replicas.entry(address).or_insert_with(known)))
-        };
-        Table::new(&self.config, Arc::clone(&self.certificates), Arc::clone(&self.rates), |backend| {
-            let endpoints = self.endpoints.get(&backend.service).into_iter().flatten();
-            let list = || endpoints.filter_map(|endpoint| replica(backend, endpoint)).collect::<Arc<[_]>>();
-            Arc::clone(lists.entry((backend.service.clone(), backend.port.clone())).or_insert_with(list))
-        })
+        for replica in self.directory.finish().filter(|replica| replica.load() > 0) {
+            self.runtime.spawn(replica.check_departure());
+        }
+        table
     }
 }
 
@@ -158,8 +142,4 @@ fn wait_for_change(events: Option<&OwnedFd>) -> bool {
     std::thread::sleep(Duration::from_millis(5));
     while rustix::io::read(events, &mut [0_u8; 4_096]).is_ok_and(|length| length > 0) {}
     true
-}
-
-fn look_up(name: &str) -> Option<IpAddr> {
-    Some((name, 0).to_socket_addrs().ok()?.next()?.ip())
 }

@@ -1,4 +1,4 @@
-//! The proxy of a gateway.
+//! The proxy of a gateway, or of the mesh.
 //!
 //! It is two processes. The supervisor ([`supervise`]) holds the listening sockets and does nothing else, so they stay open while the
 //! worker ([`work`]) is replaced after a crash or an upgrade. The worker serves the traffic.
@@ -9,11 +9,15 @@
 mod access_log;
 mod balancer;
 mod certificates;
+mod directory;
 mod follow;
 mod handover;
 mod http;
 mod limits;
 mod listener;
+mod mesh;
+mod record;
+mod replica;
 mod stream;
 mod supervisor;
 mod table;

@@ -11,7 +11,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 /// The most connections that wait to be accepted, for example while a worker starts.
 const BACKLOG: i32 = 4_096;
 
-/// A port of a gateway, written like `https=443/tcp`.
+/// A port of a proxy, written like `https=443/tcp`.
 #[derive(Debug, Clone)]
 pub struct ListeningPort {
     pub(crate) name: String,
@@ -43,8 +43,8 @@ impl FromStr for ListeningPort {
 impl ListeningPort {
     /// Listens on one address, or on all of the machine.
     pub(crate) fn bind(&self, address: Option<IpAddr>) -> io::Result<Listener> {
-        let socket = match self.socket(address.unwrap_or(Ipv6Addr::UNSPECIFIED.into())) {
-            Err(Errno::AFNOSUPPORT) if address.is_none() => self.socket(Ipv4Addr::UNSPECIFIED.into()),
+        let socket = match self.socket(address.unwrap_or(Ipv6Addr::UNSPECIFIED.into()), false) {
+            Err(Errno::AFNOSUPPORT) if address.is_none() => self.socket(Ipv4Addr::UNSPECIFIED.into(), false),
             socket => socket,
         };
         let socket =
@@ -52,7 +52,12 @@ impl ListeningPort {
         Ok(Listener { name: self.name.clone(), socket })
     }
 
-    fn socket(&self, address: IpAddr) -> Result<OwnedFd, Errno> {
+    /// Listens for TCP at an address that the next worker can listen at, too, before this one has ended.
+    pub(crate) fn shared(address: SocketAddr) -> Result<OwnedFd, Errno> {
+        Self { name: String::new(), number: address.port(), is_udp: false }.socket(address.ip(), true)
+    }
+
+    fn socket(&self, address: IpAddr, is_shared: bool) -> Result<OwnedFd, Errno> {
         let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
         let kind = if self.is_udp { SocketType::DGRAM } else { SocketType::STREAM };
         let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
@@ -61,6 +66,7 @@ impl ListeningPort {
         }
         if !self.is_udp {
             sockopt::set_socket_reuseaddr(&socket, true)?;
+            sockopt::set_socket_reuseport(&socket, is_shared)?;
             // Accepted connections inherit the options.
             tune(&socket)?;
         }

@@ -13,8 +13,9 @@ use tokio::io::Interest;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-use crate::balancer::{ATTEMPTS, Load};
+use crate::balancer::ATTEMPTS;
 use crate::limits::Slot;
+use crate::replica::Load;
 use crate::worker::Proxy;
 
 /// The time without packets after which a UDP session may end.
@@ -38,7 +39,7 @@ async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, Tcp
     let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
     let mut tried = Vec::new();
     while tried.len() < ATTEMPTS {
-        let load = balancer.pick(&tried)?;
+        let load = balancer.pick(&tried, Instant::now())?;
         match load.0.connect().await {
             Ok(socket) => return Some((load, socket)),
             Err(_) => tried.push(load.0.address),
@@ -103,7 +104,7 @@ pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket)
 fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
     let table = proxy.table();
     let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
-    let (slot, load) = (proxy.sessions.take(client, &table.gateway)?, balancer.pick(&[])?);
+    let (slot, load) = (proxy.sessions.take(client, &table.gateway)?, balancer.pick(&[], Instant::now())?);
     let any: IpAddr =
         if load.0.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
@@ -122,7 +123,7 @@ async fn answer(
     let is_routed = || {
         let table = proxy.table();
         let Some((rules, balancer)) = table.streams.get(&port) else { return false };
-        let mut replicas = balancer.services.iter().flat_map(|(_, replicas)| replicas.iter());
+        let mut replicas = balancer.replicas();
         rules.admit(client.ip().to_canonical()) && replicas.any(|replica| replica.address == session.load.0.address)
     };
     let (mut looks, mut heard) = (tokio::time::interval(Duration::from_secs(1)), Instant::now());

@@ -2,15 +2,17 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use hyper::header::{HeaderName, HeaderValue};
 use icefield_spec::{Backend, Gateway, IpRules, ProxyConfig, Route, RouteAction, RouteAuth};
+use tokio::sync::watch;
 
-use crate::balancer::{Balancer, Replica};
+use crate::balancer::Balancer;
 use crate::certificates::Certificates;
 use crate::http::Users;
 use crate::limits::RateLimiter;
+use crate::mesh::MeshTable;
 
 /// One version of the routes, with the replicas that they lead to.
 pub(crate) struct Table {
@@ -21,6 +23,8 @@ pub(crate) struct Table {
     rules: HashMap<String, Vec<Arc<Rule>>>,
     /// The routes for TCP and UDP, by the name of their port.
     pub(crate) streams: HashMap<String, (IpRules, Balancer)>,
+    /// The services and addresses of the mesh; empty for a gateway.
+    pub(crate) mesh: MeshTable,
 }
 
 /// A route with everything that it refers to.
@@ -42,21 +46,36 @@ pub(crate) enum Auth {
 
 /// The newest table.
 #[derive(Clone)]
-pub(crate) struct CurrentTable(Arc<RwLock<Arc<Table>>>);
+pub(crate) struct CurrentTable(watch::Sender<Arc<Table>>);
 
 impl CurrentTable {
     pub(crate) fn new(table: Table) -> Self {
-        Self(Arc::new(RwLock::new(Arc::new(table))))
+        Self(watch::Sender::new(Arc::new(table)))
     }
 
     pub(crate) fn get(&self) -> Arc<Table> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.borrow())
     }
 
     pub(crate) fn set(&self, table: Table) {
-        let old = std::mem::replace(&mut *self.0.write().unwrap_or_else(PoisonError::into_inner), Arc::new(table));
-        // Requests need not wait while it is freed.
-        drop(old);
+        self.0.send_replace(Arc::new(table));
+    }
+
+    /// Returns a receiver that tells of each later table.
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<Table>> {
+        self.0.subscribe()
+    }
+
+    /// Waits for a table in which `find` finds something.
+    pub(crate) async fn until<T>(&self, find: impl Fn(&Table) -> Option<T>) -> T {
+        let mut changes = self.changes();
+        loop {
+            if let Some(found) = find(&self.get()) {
+                return found;
+            }
+            // This fails only without a sender, and `self` is one.
+            let _ = changes.changed().await;
+        }
     }
 }
 
@@ -66,10 +85,9 @@ impl Table {
         config: &ProxyConfig,
         certificates: Arc<Certificates>,
         rates: Arc<RateLimiter>,
-        mut replicas: impl FnMut(&Backend) -> Arc<[Arc<Replica>]>,
+        mut replicas: impl FnMut(&Backend) -> Balancer,
     ) -> Self {
-        let mut balancer =
-            |to: &[Backend]| Balancer { services: to.iter().map(|to| (to.weight, replicas(to))).collect() };
+        let mut balancer = |to: &[Backend]| Balancer::weighted(to.iter().map(|to| (to.weight, replicas(to))));
         let mut rules: HashMap<String, Vec<Arc<Rule>>> = HashMap::new();
         for route in &config.gateway.routes {
             let auth = route.auth.as_ref().map(|auth| match auth {
@@ -100,7 +118,7 @@ impl Table {
         let streams = config.gateway.streams.iter();
         let streams =
             streams.map(|(port, route)| (port.to_string(), (route.clients.clone(), balancer(&route.to)))).collect();
-        Self { gateway: Arc::clone(&config.gateway), certificates, rates, rules, streams }
+        Self { gateway: Arc::clone(&config.gateway), certificates, rates, rules, streams, mesh: MeshTable::default() }
     }
 
     /// Returns the most specific rule for a request: the host counts before the path. `host` is in small letters, without a port.
@@ -120,15 +138,9 @@ mod tests {
         let patterns =
             ["/*", "/ping", "a.org", "a.org/api/*", "a.org/api/v2/*", "a.org/api", "*.a.org/x/*", "b.a.org/y"];
         let routes = patterns.map(|pattern| Route::new(pattern, RouteAction::Forward(Vec::new()))).into();
-        let (secrets, issued, program, version) = Default::default();
-        let config = ProxyConfig {
-            gateway: Arc::new(Gateway { routes, ..Gateway::default() }),
-            secrets,
-            issued,
-            program,
-            version,
-        };
-        let table = Table::new(&config, Arc::default(), Arc::default(), |_| Arc::default());
+        let config =
+            ProxyConfig { gateway: Arc::new(Gateway { routes, ..Gateway::default() }), ..ProxyConfig::default() };
+        let table = Table::new(&config, Arc::default(), Arc::default(), |_| Balancer::default());
         for (host, path, pattern) in [
             ("a.org", "/ping", "a.org/*"),
             ("a.org", "/api", "a.org/api"),

@@ -1,34 +1,41 @@
 //! The process that serves the traffic.
 
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_spec::Gateway;
+use icefield_spec::{Gateway, Mesh};
 use rustix::net::{SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
 use crate::access_log::AccessLog;
 use crate::follow::Follower;
-use crate::limits::{Slot, Slots};
+use crate::http::Role;
+use crate::limits::Slots;
 use crate::listener::Listener;
 use crate::table::{CurrentTable, Table};
-use crate::{ProxyFiles, certificates, handover, http, stream};
+use crate::{ProxyFiles, certificates, handover, http, mesh, stream};
+
+/// The most handshakes of the mesh at once. A stranger can make each take 80 KiB.
+const STRANGERS: u32 = 800;
 
 /// The state that all connections of a worker share.
 pub(crate) struct Proxy {
-    table: CurrentTable,
+    pub(crate) table: CurrentTable,
     pub(crate) tls: TlsAcceptor,
     /// The number of the port for HTTPS, if there is one.
     pub(crate) https_port: Option<u16>,
     pub(crate) log: AccessLog,
     /// The open TCP connections.
-    connections: Slots,
+    pub(crate) connections: Slots,
+    /// The connections from other nodes that have not shown a certificate yet. They cannot use up the room of those that have.
+    pub(crate) strangers: Slots,
+    pub(crate) denials: mesh::Denials,
     /// The requests in progress over HTTP/2, which has many for each connection.
     pub(crate) streams: Slots,
     /// The UDP sessions. Their addresses can be forged, so they cannot use up the room of connections.
@@ -60,7 +67,12 @@ impl Proxy {
 /// There is no supervisor, or the first configuration cannot be read.
 pub fn work(files: &ProxyFiles, log: impl Write + Send + 'static) -> io::Result<()> {
     let listeners = handover::receive(io::stdin())?;
-    let table = Follower::start(files)?;
+    let mut runtime = match std::thread::available_parallelism().map_or(1, usize::from) {
+        1 => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let runtime = runtime.enable_all().build()?;
+    let table = Follower::start(files, runtime.handle().clone())?;
     let https = listeners.iter().find(|listener| listener.name == Gateway::HTTPS);
     let https = https.and_then(|listener| SocketAddr::try_from(rustix::net::getsockname(&listener.socket).ok()?).ok());
     let proxy = Arc::new(Proxy {
@@ -69,15 +81,13 @@ pub fn work(files: &ProxyFiles, log: impl Write + Send + 'static) -> io::Result<
         https_port: https.map(|address| address.port()),
         log: AccessLog::start(log)?,
         connections: Slots::default(),
+        strangers: Slots::default(),
+        denials: mesh::Denials::default(),
         streams: Slots::default(),
         sessions: Slots::default(),
         draining: watch::Sender::new(false),
     });
-    let mut runtime = match std::thread::available_parallelism().map_or(1, usize::from) {
-        1 => tokio::runtime::Builder::new_current_thread(),
-        _ => tokio::runtime::Builder::new_multi_thread(),
-    };
-    let result = runtime.enable_all().build()?.block_on(serve(&proxy, listeners));
+    let result = runtime.block_on(serve(&proxy, listeners));
     proxy.log.flush();
     result
 }
@@ -85,6 +95,9 @@ pub fn work(files: &ProxyFiles, log: impl Write + Send + 'static) -> io::Result<
 async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut accepting = JoinSet::new();
+    if listeners.iter().any(|listener| listener.name == Mesh::NAME) {
+        accepting.spawn(mesh::follow_table(Arc::clone(proxy)));
+    }
     for Listener { name, socket } in listeners {
         let proxy = Arc::clone(proxy);
         match sockopt::socket_type(&socket)? {
@@ -105,31 +118,41 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     }
     proxy.draining.send_replace(true);
     accepting.shutdown().await;
-    while !proxy.connections.is_empty() {
+    while !proxy.strangers.is_empty() || !proxy.connections.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
 }
 
-async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListener) {
+/// Serves the connections at the socket of the port with the name `port`.
+pub(crate) async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListener) {
     loop {
         match listener.accept().await {
-            Ok((socket, peer)) => {
-                // A socket for both families shows IPv4 addresses as IPv6 ones.
-                if let Some(slot) = proxy.connections.take(peer.ip().to_canonical(), &proxy.table().gateway) {
-                    spawn_connection(Arc::clone(&proxy), &port, socket, slot);
-                }
-            }
+            // A socket for both families shows IPv4 addresses as IPv6 ones.
+            Ok((socket, peer)) => drop(spawn_connection(Arc::clone(&proxy), &port, socket, peer.ip().to_canonical())),
             // The usual cause is a lack of file descriptors, which ends when connections do.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
 }
 
-fn spawn_connection(proxy: Arc<Proxy>, port: &Arc<str>, socket: TcpStream, slot: Slot) {
-    match &**port {
-        Gateway::HTTP => tokio::spawn(http::serve_plain(proxy, socket, slot)),
+/// Starts the task for a connection; `None` if there is no room for it.
+fn spawn_connection(proxy: Arc<Proxy>, port: &Arc<str>, socket: TcpStream, peer: IpAddr) -> Option<JoinHandle<()>> {
+    let table = proxy.table();
+    if &**port == Mesh::OUTBOUND {
+        // All callers have the node's address, so it is the called service that gets a quarter.
+        let target = mesh::dialled_address(&socket, &table.mesh)?;
+        let slot = proxy.connections.take((*target.ip()).into(), &table.gateway)?;
+        return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
+    }
+    let slot = match &**port {
+        Mesh::NAME => proxy.strangers.take(peer, &Gateway { connections: STRANGERS, ..Gateway::default() }),
+        _ => proxy.connections.take(peer, &table.gateway),
+    }?;
+    Some(match &**port {
+        Mesh::NAME => tokio::spawn(mesh::serve_inbound(proxy, socket, slot)),
+        Gateway::HTTP => tokio::spawn(http::serve_plain(proxy, socket, slot, Role::Gateway)),
         Gateway::HTTPS => tokio::spawn(http::serve_tls(proxy, socket, slot)),
         _ => tokio::spawn(stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
-    };
+    })
 }

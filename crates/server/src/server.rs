@@ -204,6 +204,7 @@ impl Server {
             packages: Arc::clone(&packages),
             http: http.clone(),
             throttle: Default::default(),
+            denial_limits: crate::http::DenialLimits::new(),
             renewal_limits: RateLimits::new(App::RENEWALS).into(),
             joining_names: Default::default(),
             secret_reads: Default::default(),

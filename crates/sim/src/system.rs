@@ -277,6 +277,8 @@ mod tests {
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),
+            mesh: None,
+            zone: None,
         };
         let generation = Generation::new(GenerationNumber::new(1), plan);
         for now in (0..10_000).step_by(50) {

@@ -71,6 +71,7 @@ impl Base {
             healthy_for: Millis::new(30_000),
             deadline: Millis::new(600_000),
             rollback: true,
+            traffic: None,
         })
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{DeclarationName, Name, Quota, ServiceName, Spec};
+use crate::{DeclarationName, Name, Quota, Run, ServiceName, Spec};
 
 impl Spec {
     /// Returns the names of all services, jobs and log sinks.
@@ -14,8 +14,9 @@ impl Spec {
         self.services.keys().chain(self.jobs.keys()).chain(self.log_sinks.keys()).collect()
     }
 
-    /// Returns the services, jobs and log sinks alone.
-    pub fn into_workloads(self) -> Self {
+    /// Returns the services, jobs and log sinks alone. The proxy of the mesh goes with its settings.
+    pub fn into_workloads(mut self) -> Self {
+        self.services.retain(|_, service| !matches!(service.unit.run, Run::Mesh {}));
         Self { services: self.services, jobs: self.jobs, log_sinks: self.log_sinks, ..Self::empty(self.cluster) }
     }
 
@@ -87,7 +88,7 @@ impl Spec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Bytes, Cpu, Run, Service, Unit};
+    use crate::{Bytes, Cpu, Service, Unit};
 
     fn declaring(services: &[&str]) -> Spec {
         let unit = Unit::new(Run::Exec { command: vec!["serve".into()] }, Cpu::from_millis(1), Bytes::new(1));

@@ -1,14 +1,14 @@
-//! The data that the servers and an agent hand to the proxy of a gateway.
+//! The data that the servers and an agent hand to a proxy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Gateway, Name, Timestamp};
+use crate::{Gateway, MeshConfig, Name, Timestamp};
 
 /// The content of the file that a proxy follows. It holds secrets, so it cannot be printed.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct ProxyConfig {
     /// The routes, with the full names of their services.
     pub gateway: Arc<Gateway>,
@@ -16,6 +16,10 @@ pub struct ProxyConfig {
     pub secrets: BTreeMap<Name, String>,
     /// The results of ACME.
     pub issued: IssuedCertificates,
+    /// The settings of the mesh, if this is its proxy. Then `gateway` has only the limits.
+    pub mesh: Option<MeshConfig>,
+    /// The zone of the node.
+    pub zone: Option<String>,
     /// The path of the agent's program.
     pub program: String,
     /// A text that changes when that program is upgraded.
@@ -24,7 +28,7 @@ pub struct ProxyConfig {
 
 impl ProxyConfig {
     /// The name of the file in the replica's folder of files.
-    pub const FILE: &str = "gateway.json";
+    pub const FILE: &str = "proxy.json";
 }
 
 /// The certificates of a gateway from an authority, and the challenges that it must answer. The leader stores them as a secret.

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::{Dependency, NotFound, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef, Spec, Unit};
+use crate::{Allow, Dependency, NotFound, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef, Spec, Unit};
 
 /// A spec with everything that its declarations take from each other: the full names of the services that rules, routes and
 /// dependencies name, and the fixed ports of the services that units use.
@@ -19,7 +19,22 @@ impl Spec {
     pub fn resolve(mut self) -> ResolvedSpec {
         self.fill_in_ports();
         self.fill_in_names();
+        self.fill_in_callers();
         ResolvedSpec(self)
+    }
+
+    fn fill_in_callers(&mut self) {
+        let ruled = self.services.iter().filter(|(_, service)| !service.allow.is_empty());
+        let completed: Vec<_> = ruled.map(|(name, _)| (name.clone(), self.rules_of(name))).collect();
+        for (name, allow) in completed {
+            self.services.entry(name).and_modify(|service| service.allow = allow);
+        }
+    }
+
+    /// Returns the rules of a service, with the full names of their callers.
+    pub(crate) fn rules_of(&self, name: &ServiceName) -> Vec<Allow> {
+        let rules = self.services.get(name).into_iter().flat_map(|service| &service.allow);
+        rules.map(|rule| Allow { caller: self.find_caller(name, &rule.caller), ..rule.clone() }).collect()
     }
 
     fn fill_in_names(&mut self) {

@@ -183,10 +183,7 @@ impl Route {
 
     /// True if the route is for `path`.
     pub fn covers(&self, path: &str) -> bool {
-        match self.path.strip_suffix("/*") {
-            Some(prefix) => path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-            None => path == self.path,
-        }
+        covers(&self.path, path)
     }
 
     /// Returns the ports of services that requests go to, also for authentication.
@@ -197,13 +194,24 @@ impl Route {
     }
 }
 
+/// True if `pattern`, which is written like [`Route::path`], stands for `path`.
+pub(crate) fn covers(pattern: &str, path: &str) -> bool {
+    match pattern.strip_suffix("/*") {
+        Some(prefix) => path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+        None => path == pattern,
+    }
+}
+
 impl Backend {
     /// Returns the entry of `ports` that is meant: the named one, else `http`, else the only one.
     pub fn port_of<'p, T>(&self, ports: &'p BTreeMap<Name, T>) -> Option<&'p T> {
-        match &self.port {
-            Some(port) => ports.get(port),
-            None => ports.get(Gateway::HTTP).or_else(|| ports.values().next().filter(|_| ports.len() == 1)),
-        }
+        ports.get(self.port_name(ports)?)
+    }
+
+    /// Returns the name of that entry.
+    pub fn port_name<'p, T>(&self, ports: &'p BTreeMap<Name, T>) -> Option<&'p Name> {
+        let named = ports.get_key_value(self.port.as_ref().map_or(Gateway::HTTP, Name::as_str)).map(|(name, _)| name);
+        named.or_else(|| ports.keys().next().filter(|_| self.port.is_none() && ports.len() == 1))
     }
 }
 

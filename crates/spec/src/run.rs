@@ -53,6 +53,8 @@ pub enum Run {
     Microvm(Box<Microvm>),
     /// Icefield's own proxy, with the routes in [`crate::Service::gateway`].
     Gateway {},
+    /// Icefield's own proxy, for [`crate::Spec::mesh`].
+    Mesh {},
 }
 
 impl Run {
@@ -66,6 +68,7 @@ impl Run {
             Self::Container(_) => "container",
             Self::Microvm(_) => "microvm",
             Self::Gateway {} => "gateway",
+            Self::Mesh {} => "mesh",
         }
     }
 
@@ -83,7 +86,7 @@ impl Run {
     /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
     pub fn needs_of_driver(driver: &str) -> Option<&'static str> {
         Some(match driver {
-            "gateway" => "a newer version",
+            "gateway" | "mesh" => "a newer version",
             "nix" => "Nix",
             "nixos" => "Nix, and the option --systemd system",
             "container" => "Podman (Debian: apt install podman slirp4netns)",
@@ -128,7 +131,7 @@ impl Run {
         match self {
             Self::Exec { command } | Self::Package { command, .. } | Self::Nix { command, .. } => command,
             Self::Container(container) => &container.command,
-            Self::Nixos { .. } | Self::Microvm(_) | Self::Gateway {} => &[],
+            Self::Nixos { .. } | Self::Microvm(_) | Self::Gateway {} | Self::Mesh {} => &[],
         }
     }
 
@@ -149,7 +152,7 @@ impl Run {
             Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
             Self::Container(container) => Some(&mut container.closures),
             Self::Microvm(machine) => Some(&mut machine.closures),
-            Self::Exec { .. } | Self::Package { .. } | Self::Gateway {} => None,
+            Self::Exec { .. } | Self::Package { .. } | Self::Gateway {} | Self::Mesh {} => None,
         }
     }
 
@@ -165,7 +168,7 @@ impl Run {
                 packages.collect()
             }
             Self::Microvm(machine) => [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten().collect(),
-            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} => Vec::new(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} | Self::Mesh {} => Vec::new(),
         }
     }
 
@@ -183,7 +186,7 @@ impl Run {
             Self::Microvm(machine) => {
                 [&mut machine.kernel, &mut machine.initrd, &mut machine.root].into_iter().flatten().collect()
             }
-            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} => Vec::new(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} | Self::Mesh {} => Vec::new(),
         }
     }
 

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules, Unit, Update,
+    Allow, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules, Unit, Update,
 };
 
 /// A program that runs continuously, with a number of replicas.
@@ -51,6 +51,9 @@ pub struct Service {
     /// Its routes and certificates, if it is a gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<Arc<Gateway>>,
+    /// The rules for calling it through the mesh.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<Allow>,
 }
 
 impl Service {
@@ -75,6 +78,7 @@ impl Service {
             deadline: None,
             objectives: BTreeMap::new(),
             gateway: None,
+            allow: Vec::new(),
         }
     }
 

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Base, DeclarationName, FleetNode, Job, LogSink, Machine, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
+    Base, DeclarationName, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
     Service, ServiceName, Telemetry,
 };
 
@@ -52,6 +52,9 @@ pub struct Spec {
     /// The settings for metrics, traces and alerts, if they are not the default ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub telemetry: Option<Box<Telemetry>>,
+    /// The settings of the mesh, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesh: Option<Box<Mesh>>,
     /// The declaration of each service, job and log sink that is not the fleet's. The cluster fills this in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, DeclarationName>,
@@ -85,6 +88,7 @@ impl Spec {
             log_sinks: BTreeMap::new(),
             push: None,
             telemetry: None,
+            mesh: None,
             declared_by: BTreeMap::new(),
         }
     }

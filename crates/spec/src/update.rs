@@ -21,6 +21,9 @@ pub struct Update {
     pub deadline: Millis,
     /// True if a failed rollout returns to the last good revision.
     pub rollback: bool,
+    /// The percentage of the requests that gateways and the mesh send to the canaries; by default that of the replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<u8>,
 }
 
 /// The strategies for replacing one revision by the next.
@@ -112,6 +115,7 @@ impl Default for Update {
             healthy_for: Millis::new(1_000),
             deadline: Millis::new(60_000),
             rollback: true,
+            traffic: None,
         }
     }
 }

@@ -14,6 +14,7 @@ mod health;
 mod jobs;
 mod log_sinks;
 mod machines;
+mod mesh;
 mod names;
 mod namespaces;
 mod nix;
@@ -135,9 +136,10 @@ impl<'a> Check<'a> {
         self.policy(&spec.policy);
         spec.services.iter().for_each(|(name, service)| self.service(name, service));
         spec.jobs.iter().for_each(|(name, job)| self.job(name, job));
-        for (name, _) in spec.jobs.iter().filter(|(_, job)| matches!(job.unit.run, crate::Run::Gateway {})) {
-            self.report(format!("jobs.{name}.run"), "a gateway cannot be a job");
+        for (name, _) in spec.jobs.iter().filter(|(_, job)| job.unit.run.is_proxy()) {
+            self.report(format!("jobs.{name}.run"), "a proxy cannot be a job");
         }
+        self.mesh();
         self.log_sinks();
         self.telemetry();
         self.affinity_cycles();

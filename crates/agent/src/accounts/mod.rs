@@ -130,6 +130,18 @@ impl Accounts {
         Ok(Some(account))
     }
 
+    /// Returns the user that [`Self::of`] gives a replica, if services have users of their own here.
+    pub(crate) fn user_of(&self, service: &ServiceName, unit: &Unit, namespace: Option<&Name>) -> Option<u32> {
+        let passwd = matches!(self.users, ServiceUsers::Own { .. }).then(Passwd::read)?;
+        match &unit.user {
+            Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
+            None => {
+                let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+                numbers.of(&owner(service, unit, namespace), service, &passwd).ok()
+            }
+        }
+    }
+
     /// True if the agent can give services the settings that only root can give.
     pub(crate) fn have_rights(&self) -> bool {
         self.users != ServiceUsers::Agent

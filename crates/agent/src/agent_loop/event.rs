@@ -8,6 +8,7 @@ use super::preparations::PreparedUnit;
 use crate::closures::FetchedClosure;
 use crate::core::CheckResult;
 use crate::log_sinks::SinkReport;
+use crate::mesh::MeshState;
 use crate::replica::NumberedRunEvent;
 use crate::servers::AnsweredHeartbeat;
 
@@ -22,7 +23,7 @@ pub(crate) enum AgentEvent {
     /// A server has answered a heartbeat with news.
     HeartbeatAnswered(AnsweredHeartbeat),
     /// A server has sent another generation than the agent's.
-    GenerationOffered(TracedGeneration),
+    GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
     /// A replica must not run for now, or may run again.
@@ -33,6 +34,8 @@ pub(crate) enum AgentEvent {
     ClosureFetched(FetchedClosure),
     /// A driver has prepared a unit, or could not.
     UnitPrepared(PreparedUnit),
+    /// The mesh has progressed.
+    MeshChanged(MeshState),
     /// Output was sent to a log sink, or could not be.
     LogSinkReported(SinkReport),
 }

@@ -5,6 +5,7 @@ mod files;
 mod foreign_ports;
 mod log_sinks;
 mod memory;
+mod mesh;
 mod preparations;
 mod renamed;
 mod renderer;
@@ -31,6 +32,7 @@ pub(crate) use self::event::AgentEvent;
 use self::event::CheckedRun;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{MemoryChecks, watch_memory};
+use self::mesh::NodeMesh;
 use self::renderer::{RenderedFiles, Renderer};
 use self::requirements::Requirements;
 use self::runs::Runs;
@@ -74,6 +76,7 @@ pub(crate) struct AgentLoop {
     ended_logs: EndedLogs,
     log_sinks: LogSinks,
     system: NodeSystem,
+    mesh: NodeMesh,
     holds: VolumeHolds,
     copies: Copies,
     meter: Arc<Meter>,
@@ -120,6 +123,7 @@ impl AgentLoop {
             ended_logs: EndedLogs::open(&launcher.home, config.ended_logs),
             log_sinks: LogSinks::new(launcher.home.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
+            mesh: NodeMesh::open(&launcher.home),
             holds: VolumeHolds::new(sender.clone()),
             copies: Copies::new(&launcher.home, config.security.clone(), sender.clone()),
             meter: Arc::new(meter),
@@ -214,11 +218,16 @@ impl AgentLoop {
 
     fn on_event(&mut self, event: AgentEvent, link: &ServerLink) {
         match event {
-            AgentEvent::Run(event) => self.on_run_event(event),
+            AgentEvent::Run(event) => {
+                self.on_run_event(event);
+                self.update_mesh();
+            }
+            AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
             AgentEvent::HeartbeatAnswered(heartbeat) => self.on_heartbeat_answered(heartbeat, link),
-            AgentEvent::GenerationOffered((generation, spans)) => {
+            AgentEvent::GenerationOffered(offered) => {
+                let (generation, spans) = *offered;
                 self.meter.facts().set_spans(spans);
                 self.on_generation_offered(generation, link);
             }
@@ -273,8 +282,9 @@ impl AgentLoop {
     /// Begins to apply the current generation: prepares what its replicas need at their start.
     fn apply_generation(&mut self) {
         self.generation.begin(self.now());
+        let had_mesh = !self.mesh.published.borrow().is_empty();
+        self.plan_mesh();
         if let Some(plan) = self.generation.plan() {
-            self.requirements.use_endpoints(plan);
             self.copies.follow(&plan.fetches);
         }
         self.rename_replicas();
@@ -283,7 +293,8 @@ impl AgentLoop {
         }
         self.request_missing();
         self.update_log_sinks();
-        if self.generation.plan().is_some_and(|plan| !plan.gateways.is_empty()) {
+        // Routes and the addresses of the mesh change while replicas run.
+        if had_mesh || self.generation.plan().is_some_and(|plan| !plan.gateways.is_empty() || plan.mesh.is_some()) {
             self.schedule_file_check();
         }
         self.release_closures();
@@ -366,6 +377,7 @@ impl AgentLoop {
                 let _ = std::fs::remove_file(run.home.process());
             }
         }
+        self.remove_mesh();
         private::clear(&self.launcher.home);
         let home = self.launcher.home.clone();
         let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&home)).await;

@@ -56,6 +56,7 @@ impl AgentLoop {
         problems.extend(self.launcher.systemd.as_ref().err().map(ToString::to_string));
         problems.extend(self.launcher.accounts.closed().map(ToString::to_string));
         problems.extend(self.without_activation());
+        problems.extend(self.mesh_problem());
         problems.extend(self.requirements.closures.peer_problems());
         problems
     }

@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use icefield_plan::{NodePlan, ReplicaId};
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
@@ -11,6 +12,7 @@ use super::server_link::set;
 use crate::closures::{Closures, planned_closures};
 use crate::data::Home;
 use crate::discovery::{EndpointFiles, used_services};
+use crate::mesh::MeshTargets;
 use crate::secrets::SecretStore;
 
 /// The things that replicas need before they can start: secrets, closures, unpacked images, and the endpoints of services.
@@ -39,8 +41,8 @@ impl Requirements {
     }
 
     /// Ensures that there are files with the endpoints of the services that `plan` uses, and of no others.
-    pub(super) fn use_endpoints(&mut self, plan: &NodePlan) {
-        self.endpoints.use_only(used_services(&self.home, plan));
+    pub(super) fn use_endpoints(&mut self, plan: &NodePlan, mesh: Arc<MeshTargets>) {
+        self.endpoints.use_only(used_services(&self.home, plan), mesh);
     }
 
     /// Requests the secrets and closures that `plan` lacks. Returns the replicas that cannot start yet, each with what it waits for.
@@ -98,6 +100,11 @@ impl AgentLoop {
         preparations.request(plan, &self.launcher.drivers, has_files, &mut self.tasks);
         let mut waiting = self.requirements.request_missing(plan);
         waiting.extend(self.waiting_for_volumes());
+        for id in plan.replicas.keys().filter(|_| plan.mesh.is_some()) {
+            if let Some(reason) = plan.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
+                waiting.entry(id.clone()).or_insert(reason);
+            }
+        }
         for (id, reason) in &waiting {
             // After a restart of the agent, everything is missing for a moment, also for the replicas that run.
             let runs = plan.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));

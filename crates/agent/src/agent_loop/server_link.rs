@@ -15,6 +15,7 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
+use crate::mesh::MeshKeeper;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::process::boot_id;
 use crate::secrets::SecretFetcher;
@@ -139,13 +140,14 @@ impl AgentLoop {
             let nix = has_nix.then(|| self.config.nix.clone());
             link.tasks.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
+        link.tasks.spawn(self.mesh_keeper(&servers).run(events.clone()));
         link.tasks.spawn(self.closure_fetcher(exchange).run(events));
         link.tasks.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
         if let Some(listener) = metrics {
             link.tasks.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
         }
         if let Some(discovery) = self.discovery.take() {
-            link.tasks.spawn(discovery.run(servers));
+            link.tasks.spawn(discovery.run(servers, self.mesh.published.subscribe()));
         }
         let sessions = session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone());
         let usage = usage::router(home.clone(), self.config.node.clone());
@@ -219,6 +221,17 @@ impl AgentLoop {
             node: self.config.node.clone(),
             retry: self.config.timings.retry,
             missing: self.requirements.missing_secrets.subscribe(),
+        }
+    }
+
+    fn mesh_keeper(&self, servers: &Servers) -> MeshKeeper {
+        MeshKeeper {
+            servers: servers.clone(),
+            node: self.config.node.clone(),
+            keyring: self.config.security.keyring().cloned(),
+            drivers: Arc::clone(&self.launcher.drivers),
+            secrets_on_disk: self.config.secrets_on_disk,
+            input: self.mesh.input.subscribe(),
         }
     }
 

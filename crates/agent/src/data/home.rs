@@ -20,6 +20,8 @@ use crate::core::Incarnation;
 /// activation-root        a link that keeps this system in the Nix store
 /// endpoints/api.json     the endpoints of a service that replicas here use
 /// endpoints/shop/api.json the same for replicas of the namespace "shop"
+/// mesh-endpoints/        the real endpoints of the services that are called through the mesh
+/// mesh-addresses.json    the addresses that stand for these services
 /// services.json          the last known endpoints of all services
 /// replicas/web-3/        one replica
 /// replicas/shop.web-3/   one replica of a service in the namespace "shop"
@@ -37,6 +39,7 @@ use crate::core::Incarnation;
 /// volumes/.incomplete/   volumes that are being copied to this node
 /// volumes/.removed/      volumes that are being removed
 /// private                secrets, in memory: see [`crate::secrets::private`]
+/// private/mesh/          the configuration of the mesh's proxy, with the keys of services
 /// private/web-3/         the files of web/3 with secrets, and its secret variables until it has read them
 /// ```
 #[derive(Debug, Clone)]
@@ -108,6 +111,23 @@ impl Home {
     /// Returns the file with the endpoints of the service that `user` calls `used`.
     pub(crate) fn endpoints_of(&self, user: &ServiceName, used: &ServiceRef) -> PathBuf {
         self.endpoints_for(user).join(format!("{}.json", used.file_name()))
+    }
+
+    pub(crate) fn mesh(&self) -> PathBuf {
+        self.private().join("mesh")
+    }
+
+    pub(crate) fn mesh_addresses(&self) -> PathBuf {
+        self.root.join("mesh-addresses.json")
+    }
+
+    pub(crate) fn mesh_endpoints(&self) -> PathBuf {
+        self.root.join("mesh-endpoints")
+    }
+
+    /// Returns the file with the real endpoints of a service that is called through the mesh.
+    pub(crate) fn mesh_endpoints_of(&self, service: &ServiceName) -> PathBuf {
+        self.mesh_endpoints().join(format!("{}.json", ServiceRef::from(service.clone()).file_name()))
     }
 
     pub(crate) fn services(&self) -> PathBuf {

@@ -1,5 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use icefield_api::Endpoints;
 use icefield_plan::{Endpoint, NodePlan};
@@ -7,6 +8,7 @@ use icefield_spec::{Revision, ServiceName};
 
 use crate::data::record::{self, RecordError};
 use crate::data::{Home, access};
+use crate::mesh::{MeshTargets, through_mesh};
 
 /// The files that tell replicas the endpoints of the services they use.
 #[derive(Debug)]
@@ -16,6 +18,8 @@ pub(crate) struct EndpointFiles {
     files: BTreeMap<PathBuf, ServiceName>,
     /// The services in use, each with the revision of the endpoints in its files. `None` until a server has sent them.
     revisions: BTreeMap<ServiceName, Option<Revision>>,
+    /// The addresses that the files have for services of the mesh. Its proxy gets the real ones in files of its own.
+    mesh: Arc<MeshTargets>,
 }
 
 /// Returns the files with endpoints that replicas of `plan` need, each with its service.
@@ -40,12 +44,12 @@ pub(crate) fn used_services(home: &Home, plan: &NodePlan) -> BTreeMap<PathBuf, S
 }
 
 impl EndpointFiles {
-    pub(crate) const fn new(home: Home) -> Self {
-        Self { home, files: BTreeMap::new(), revisions: BTreeMap::new() }
+    pub(crate) fn new(home: Home) -> Self {
+        Self { home, files: BTreeMap::new(), revisions: BTreeMap::new(), mesh: Arc::default() }
     }
 
     /// Ensures that each of `files` exists, if only with an empty list, and deletes all others.
-    pub(crate) fn use_only(&mut self, files: BTreeMap<PathBuf, ServiceName>) {
+    pub(crate) fn use_only(&mut self, files: BTreeMap<PathBuf, ServiceName>, mesh: Arc<MeshTargets>) {
         for (path, service) in &self.files {
             if !files.contains_key(path)
                 && let Err(error) = record::delete(path)
@@ -54,10 +58,13 @@ impl EndpointFiles {
             }
         }
         let before = std::mem::replace(&mut self.files, files);
+        let mesh_before = std::mem::replace(&mut self.mesh, mesh);
         let mut revisions: BTreeMap<ServiceName, Option<Revision>> = BTreeMap::new();
         for (path, service) in &self.files {
             let revision = match before.get(path) {
-                Some(known) if known == service => self.revisions.get(service).copied().flatten(),
+                Some(known) if known == service && mesh_before.get(service) == self.mesh.get(service) => {
+                    self.revisions.get(service).copied().flatten()
+                }
                 _ => self.load(path, service),
             };
             // If the files of a service differ, a server sends its endpoints again.
@@ -65,20 +72,28 @@ impl EndpointFiles {
             *known = known.filter(|known| Some(*known) == revision);
         }
         self.revisions = revisions;
+        let kept: BTreeSet<PathBuf> = self.mesh.keys().map(|service| self.home.mesh_endpoints_of(service)).collect();
+        let real =
+            std::fs::read_dir(self.home.mesh_endpoints()).into_iter().flatten().flatten().map(|file| file.path());
+        // A file that stays is deleted with the next plan.
+        real.filter(|path| !kept.contains(path)).for_each(|path| drop(record::delete(&path)));
     }
 
     /// Returns the revision of the endpoints that an earlier agent wrote for `service`. If there are none, it creates the file.
     fn load(&self, path: &Path, service: &ServiceName) -> Option<Revision> {
         // A link leads to the file of a namespace, which is about another service.
         let found = if path.is_symlink() { Ok(None) } else { record::read::<Vec<Endpoint>>(path) };
+        let real = record::read::<Vec<Endpoint>>(&self.home.mesh_endpoints_of(service)).ok().flatten();
+        let concerns_mesh = real.is_some() || self.mesh.contains_key(service);
+        let found = real.map_or(found, |real| Ok(Some(real)));
         let found = found.unwrap_or_else(|error| {
             tracing::warn!(%service, %error, "the saved endpoints are ignored; a server sends new ones");
             None
         });
         match found {
-            Some(found) => Some(Revision::of(&found)),
+            Some(found) => (!concerns_mesh || self.write(path, service, &found)).then(|| Revision::of(&found)),
             None => {
-                self.write(path, service, &[]);
+                self.publish(path, service, &[]);
                 None
             }
         }
@@ -106,7 +121,14 @@ impl EndpointFiles {
         self.files.get(path).and_then(|service| self.revisions.get(service)).is_some_and(Option::is_some)
     }
 
+    /// Writes a file. The proxy of the mesh hears of a replica before the programs that would call it.
     fn write(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
+        let Some(addresses) = self.mesh.get(service) else { return self.publish(path, service, endpoints) };
+        self.publish(&self.home.mesh_endpoints_of(service), service, endpoints)
+            && self.publish(path, service, &through_mesh(addresses, endpoints))
+    }
+
+    fn publish(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
         let folders = [Some(self.home.endpoints()), path.parent().map(Path::to_owned)];
         let created = folders.into_iter().flatten().try_for_each(|folder| access::ensure_listable_by_services(&folder));
         let created = created.map_err(|source| RecordError::Unwritable { path: self.home.endpoints(), source });
@@ -140,7 +162,7 @@ mod tests {
         let used = || BTreeMap::from([(path.clone(), api.clone())]);
 
         let mut files = EndpointFiles::new(home.clone());
-        files.use_only(used());
+        files.use_only(used(), Arc::default());
         assert_eq!((text().unwrap().as_str(), files.revisions()[&api]), ("[]\n", None));
 
         let (node, http) = (Name::new("n1").unwrap(), Name::new("http").unwrap());
@@ -150,6 +172,8 @@ mod tests {
             address: "10.0.0.1".into(),
             ports: BTreeMap::from([(http, 80)]),
             protocols: BTreeMap::new(),
+            zone: None,
+            weight: None,
         };
         let endpoints = Endpoints::new(vec![endpoint]);
         let revision = endpoints.revision;
@@ -158,18 +182,18 @@ mod tests {
         assert!(text().unwrap().contains("\"address\": \"10.0.0.1\"") && files.is_known(&path));
 
         let mut next = EndpointFiles::new(home.clone());
-        next.use_only(used());
+        next.use_only(used(), Arc::default());
         assert_eq!(next.revisions()[&api], Some(revision), "the next agent knows");
 
         // Another namespace calls the same service by its full name.
         let second = home.endpoints_of(&service("shop/web"), &api.clone().into());
         let mut both = used();
         both.insert(second.clone(), api.clone());
-        next.use_only(both);
+        next.use_only(both, Arc::default());
         assert_eq!(next.revisions()[&api], None, "one of the files is still empty");
         next.update(BTreeMap::from([(api.clone(), endpoints)]));
         assert_eq!(std::fs::read_to_string(&second).unwrap(), text().unwrap());
-        next.use_only(BTreeMap::new());
+        next.use_only(BTreeMap::new(), Arc::default());
         assert!(text().is_err() && !second.exists(), "not used any more");
     }
 
@@ -182,7 +206,7 @@ mod tests {
         std::fs::create_dir_all(home.endpoints()).unwrap();
         std::fs::write(&path, "junk").unwrap();
         let mut files = EndpointFiles::new(home);
-        files.use_only(BTreeMap::from([(path.clone(), api.clone())]));
+        files.use_only(BTreeMap::from([(path.clone(), api.clone())]), Arc::default());
         assert_eq!(files.revisions()[&api], None);
         assert_eq!(std::fs::read_to_string(path).unwrap(), "[]\n");
     }

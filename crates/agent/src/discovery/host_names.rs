@@ -142,6 +142,8 @@ mod tests {
             address: address.into(),
             ports: BTreeMap::new(),
             protocols: BTreeMap::new(),
+            zone: None,
+            weight: None,
         }
     }
 

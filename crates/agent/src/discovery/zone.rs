@@ -9,12 +9,14 @@ use icefield_dns::Zone;
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, ServiceName};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::host_names::HostNames;
 use crate::Timings;
 use crate::data::Home;
 use crate::data::record::{self, Durability};
+use crate::mesh::{MeshTargets, through_mesh};
 use crate::servers::{Servers, retry_pause};
 
 /// Follows the endpoints of all services, and updates the DNS zone with them.
@@ -25,6 +27,8 @@ pub(crate) struct Discovery {
     zone: Arc<RwLock<Zone>>,
     known: KnownEndpoints,
     names: HostNames,
+    /// The addresses that stand for services of the mesh.
+    mesh: Arc<MeshTargets>,
 }
 
 /// The last known endpoints. They are also on disk, for an agent that starts while no server answers.
@@ -58,7 +62,7 @@ impl Discovery {
             zone.set(service, endpoints);
             names.replace(&[], endpoints);
         }
-        Self { home: home.clone(), timings, zone: Arc::new(RwLock::new(zone)), known, names }
+        Self { home: home.clone(), timings, zone: Arc::new(RwLock::new(zone)), known, names, mesh: Arc::default() }
     }
 
     /// Returns the DNS zone, which [`Discovery::run`] updates.
@@ -67,7 +71,8 @@ impl Discovery {
     }
 
     /// Follows the endpoints; never returns.
-    pub(crate) async fn run(mut self, servers: Servers) {
+    pub(crate) async fn run(mut self, servers: Servers, mut mesh: watch::Receiver<Arc<MeshTargets>>) {
+        mesh.mark_changed();
         let mut mark = None;
         let mut failures = 0;
         let mut written = None::<Instant>;
@@ -82,6 +87,7 @@ impl Discovery {
                 tokio::select! {
                     answered = &mut answer => break answered,
                     () = &mut skipped => continue 'request,
+                    Ok(()) = mesh.changed() => self.set_mesh(Arc::clone(&mesh.borrow())),
                     (name, addresses) = self.names.next() => self.set_addresses(&name, addresses),
                 }
             };
@@ -107,6 +113,25 @@ impl Discovery {
                 written = Some(Instant::now());
                 is_written = self.write();
             }
+        }
+    }
+
+    fn set_mesh(&mut self, mesh: Arc<MeshTargets>) {
+        let before = std::mem::replace(&mut self.mesh, mesh);
+        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
+        for service in before.keys().chain(self.mesh.keys()).filter(|name| before.get(*name) != self.mesh.get(*name)) {
+            self.known
+                .services
+                .get(service)
+                .into_iter()
+                .for_each(|endpoints| self.announce(&mut zone, service, endpoints));
+        }
+    }
+
+    fn announce(&self, zone: &mut Zone, service: &ServiceName, endpoints: &[Endpoint]) {
+        match self.mesh.get(service) {
+            Some(addresses) => zone.set(service, &through_mesh(addresses, endpoints)),
+            None => zone.set(service, endpoints),
         }
     }
 
@@ -138,7 +163,7 @@ impl Discovery {
         }
         for (service, endpoints) in services {
             if self.known.services.get(&service) != Some(&endpoints) {
-                zone.set(&service, &endpoints);
+                self.announce(&mut zone, &service, &endpoints);
                 let before = self.known.services.insert(service, endpoints.clone()).unwrap_or_default();
                 self.names.replace(&before, &endpoints).iter().for_each(|name| zone.set_host(name, Vec::new()));
                 changed = true;
@@ -180,6 +205,8 @@ mod tests {
             address: "10.0.0.1".into(),
             ports: BTreeMap::new(),
             protocols: BTreeMap::new(),
+            zone: None,
+            weight: None,
         };
         EndpointChanges {
             schema: SCHEMA,
@@ -221,7 +248,9 @@ mod tests {
         let (silent, talking) = (listen().await.unwrap(), listen().await.unwrap());
         let urls = [&silent, &talking].map(|listener| format!("http://{}", listener.local_addr().unwrap()));
         let servers = Servers::new(&urls, &Security::Plain(LocalToken::generate().unwrap()));
-        let following = tokio::spawn(Discovery::open(&home, Timings::default()).run(servers.clone()));
+        let following = tokio::spawn(
+            Discovery::open(&home, Timings::default()).run(servers.clone(), watch::channel(Arc::default()).1),
+        );
         let (_asked, _) = silent.accept().await.unwrap();
         servers.skip_silent();
         let (mut stream, _) = timeout(Duration::from_secs(5), talking.accept()).await.unwrap().unwrap();

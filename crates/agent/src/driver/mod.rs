@@ -4,12 +4,12 @@
 
 mod container;
 mod exec;
-mod gateway;
 mod host;
 mod microvm;
 mod nix;
 mod nixos;
 mod package;
+mod proxy;
 pub(crate) mod sandbox;
 mod search;
 
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use icefield_plan::ReplicaId;
 use icefield_spec::{Name, Run, StorePath, Unit};
 
-pub(crate) use container::network_hook;
+pub(crate) use container::{first_process_of_container, network_hook};
 pub(crate) use host::DriverHost;
 pub use host::GuestConfig;
 pub(crate) use search::{NoProgram, find_program};
@@ -43,7 +43,8 @@ const DRIVERS: &[&dyn Driver] = &[
     &microvm::MICROVM_FIRECRACKER,
     &microvm::CONTAINER_QEMU,
     &microvm::CONTAINER_FIRECRACKER,
-    &gateway::GatewayDriver,
+    &proxy::ProxyDriver::Gateway,
+    &proxy::ProxyDriver::Mesh,
 ];
 
 /// The contract between the agent and the code for one kind of unit.

@@ -14,6 +14,7 @@ use crate::driver::{DriverHost, NotStarted};
 pub(crate) fn proxy_config(
     (name, planned): (&ServiceName, &PlannedGateway),
     values: &BTreeMap<Name, SecretValue>,
+    zone: Option<String>,
     host: &DriverHost,
     folder: &Path,
 ) -> Result<RenderedFile, NotStarted> {
@@ -23,9 +24,20 @@ pub(crate) fn proxy_config(
         gateway: Arc::clone(&planned.gateway),
         secrets: planned.gateway.secret_names().into_iter().filter_map(text).collect(),
         issued: issued.and_then(|value| serde_json::from_slice(value.reveal()).ok()).unwrap_or_default(),
-        program: host.shim.first().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default(),
-        version: host.program.as_ref().map(|program| program.version.clone()).unwrap_or_default(),
+        zone,
+        ..ProxyConfig::default()
     };
+    proxy_file(config, host, folder)
+}
+
+/// Returns the file in `folder` for any proxy, with the agent's program in it.
+pub(crate) fn proxy_file(
+    mut config: ProxyConfig,
+    host: &DriverHost,
+    folder: &Path,
+) -> Result<RenderedFile, NotStarted> {
+    config.program = host.shim.first().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
+    config.version = host.program.as_ref().map(|program| program.version.clone()).unwrap_or_default();
     Ok(RenderedFile {
         path: folder.join(ProxyConfig::FILE),
         content: Zeroizing::new(serde_json::to_vec(&config).map_err(NotStarted::for_good)?),

@@ -9,7 +9,7 @@ mod update;
 
 pub(crate) use draft::{Drafts, FileData, contain_secrets, draft, endpoints};
 pub(crate) use error::FileError;
-pub(crate) use gateway::proxy_config;
+pub(crate) use gateway::{proxy_config, proxy_file};
 pub(crate) use rendered::RenderedFile;
 pub(crate) use schedule::ReloadSchedule;
 pub(crate) use update::{send_reload_signal, write_changed};

@@ -108,6 +108,8 @@ mod tests {
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),
+            mesh: None,
+            zone: None,
         };
         let mut past = PastGenerations::open(folder.clone());
         for number in 1..=30 {

@@ -153,6 +153,8 @@ mod tests {
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),
+            mesh: None,
+            zone: None,
         };
         Generation::new(GenerationNumber::new(number), plan)
     }

@@ -254,7 +254,7 @@ impl Launcher {
             let gateway = plan.gateways.get_key_value(&id.service);
             let gateway = gateway.ok_or_else(|| NotStarted::for_now("its routes are no longer declared"))?;
             let values = secrets.values_for_gateway(gateway.1).map_err(NotStarted::for_now)?;
-            drafts.add(files::proxy_config(gateway, &values, &self.drivers.host, &paths.files)?);
+            drafts.add(files::proxy_config(gateway, &values, plan.zone.clone(), &self.drivers.host, &paths.files)?);
         }
         Ok(drafts)
     }

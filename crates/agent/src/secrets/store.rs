@@ -111,6 +111,8 @@ mod tests {
             fetches: BTreeMap::new(),
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),
+            mesh: None,
+            zone: None,
         };
         assert!(store.retain_planned(&plan).is_empty());
         assert!(store.values_for(&unit).is_err());

@@ -41,7 +41,7 @@ impl GenerationFollower {
             match answer {
                 Ok(Some(generation)) if generation.0.number != own => {
                     failures = 0;
-                    if events.send(AgentEvent::GenerationOffered(generation)).is_err() {
+                    if events.send(AgentEvent::GenerationOffered(Box::new(generation))).is_err() {
                         return;
                     }
                     // The next request has this generation's number, once the agent has accepted it. If the agent refuses it, this

@@ -177,6 +177,8 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         fetches: BTreeMap::new(),
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
+        mesh: None,
+        zone: None,
     };
     for (id, unit, ports) in replicas {
         let id: ReplicaId = id.parse().unwrap();

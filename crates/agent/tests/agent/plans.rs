@@ -124,6 +124,8 @@ async fn endpoints_are_told_before_the_start_and_after() {
         address: "10.0.0.2".into(),
         ports,
         protocols: BTreeMap::new(),
+        zone: None,
+        weight: None,
     };
     let endpoints = Endpoints::new(vec![endpoint.clone()]);
     fixture.cluster.set_endpoints(&name("api"), endpoints.clone());

@@ -22,6 +22,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         log_sinks,
         push,
         telemetry,
+        mesh,
         declared_by: _,
     } = after;
     let mut found = Vec::new();
@@ -36,6 +37,9 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     }
     if before.telemetry != *telemetry {
         found.push("the telemetry".into());
+    }
+    if before.mesh != *mesh {
+        found.push("the mesh".into());
     }
     if before.push != *push {
         found.push("the rules for pushes".into());

@@ -27,6 +27,7 @@ impl State {
         changed.extend(moving);
         changed.extend(self.with_other_sinks(before.as_deref()));
         changed.extend(self.gateway_nodes(before.as_deref()));
+        changed.extend(self.with_other_mesh(before.as_deref()));
         self.refresh(&changed);
         self.log_all(events);
         Ok(Effect::Basis)

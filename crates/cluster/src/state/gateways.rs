@@ -1,11 +1,11 @@
-//! The part of gateways that reaches their nodes without a rollout: routes and secrets.
+//! The part of gateways and the mesh that reaches nodes without a rollout: routes, rules and secrets.
 
 use icefield_plan::NodePlan;
-use icefield_spec::{Name, ServiceName, Spec};
+use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
 
 use super::{SecretId, State};
 
-/// The version of the commands in which services can be gateways.
+/// The version of the commands in which services can be gateways, or in a mesh.
 pub const GATEWAYS: u32 = 11;
 
 impl State {
@@ -29,6 +29,16 @@ impl State {
         let gateways = self.spec.as_deref().into_iter().chain(before).flat_map(Spec::gateways);
         let replicas = gateways.flat_map(|(name, _)| self.placed.placement().service(name.as_str()));
         replicas.map(|(_, assignment)| assignment.node.clone()).collect()
+    }
+
+    /// Returns the nodes whose part of the mesh may differ from what it was with the spec `before`.
+    pub(super) fn with_other_mesh(&self, before: Option<&Spec>) -> Vec<Name> {
+        let Some(spec) = self.spec.as_deref() else { return Vec::new() };
+        let mut names = spec.services.keys().chain(before.into_iter().flat_map(|before| before.services.keys()));
+        let part = |spec: &Spec, name| spec.mesh_member(name).map(|own| (MeshTarget::of(name, own), own.allow.clone()));
+        let is_same = before.and_then(|before| before.mesh.as_ref()) == spec.mesh.as_ref()
+            && (spec.mesh.is_none() || names.all(|name| part(spec, name) == before.and_then(|old| part(old, name))));
+        if is_same { Vec::new() } else { self.nodes.keys().cloned().collect() }
     }
 
     /// Returns the gateways that use a secret.

@@ -35,6 +35,11 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     if before.telemetry() != after.telemetry() {
         changes.push(update("telemetry", &after.cluster, &before.telemetry(), &after.telemetry()));
     }
+    if let (Some(old), Some(new)) = (&before.mesh, &after.mesh)
+        && old != new
+    {
+        changes.push(update("mesh", &after.cluster, old, new));
+    }
     if before.push_policy() != after.push_policy() {
         changes.push(update("push", &after.cluster, &before.push_policy(), &after.push_policy()));
     }

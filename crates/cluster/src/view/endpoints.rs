@@ -3,8 +3,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::Endpoints;
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::Endpoint;
-use icefield_spec::{ReplicaIndex, Revision, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec};
 
+use super::weights::weigh;
 use crate::State;
 use crate::observe::{Observations, is_healthy};
 
@@ -14,6 +15,10 @@ use crate::observe::{Observations, is_healthy};
 /// A replica also counts as serving while this server has not heard of its node yet: a new leader must not remove
 /// working endpoints because it has no heartbeats yet.
 pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> Endpoints {
+    Endpoints::new(serving(state, seen, service))
+}
+
+fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<Endpoint> {
     let record = state.services.get(service);
     let serving = state.placed.placement().service(service.as_str()).filter(|(index, assignment)| {
         let is_hidden = record.is_some_and(|record| record.rollout.is_hidden(*index));
@@ -26,14 +31,16 @@ pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> E
         let address = record.address.clone();
         let unit = state.services.get(service).and_then(|record| record.units.get(&assignment.revision));
         let protocols = unit.map(|planned| planned.unit.port_protocols()).unwrap_or_default();
-        Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols })
+        Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols, zone: None, weight: None })
     };
-    Endpoints::new(serving.filter_map(endpoint).collect())
+    let mut all: Vec<Endpoint> = serving.filter_map(endpoint).collect();
+    weigh(state, service, &mut all);
+    all
 }
 
 /// Returns the endpoints of every service; see [`endpoints`].
 pub fn all_endpoints(state: &State, seen: &Observations) -> BTreeMap<ServiceName, Vec<Endpoint>> {
-    state.services.keys().map(|service| (service.clone(), endpoints(state, seen, service).endpoints)).collect()
+    state.services.keys().map(|service| (service.clone(), serving(state, seen, service))).collect()
 }
 
 /// Returns true if this server has heard of every node that has replicas and is not lost.
@@ -48,17 +55,30 @@ pub fn is_heard_of(state: &State, seen: &Observations) -> bool {
 pub fn changed_endpoints(
     state: &State,
     seen: &Observations,
+    node: &Name,
     known: &BTreeMap<ServiceName, Option<Revision>>,
 ) -> BTreeMap<ServiceName, Endpoints> {
+    // Agents of earlier versions, which have no proxy, refuse endpoints with zones.
+    let zones = state.spec.as_deref().filter(|spec| !known.is_empty() && has_proxy(state, spec, node));
     let all = known.iter().filter_map(|(service, revision)| {
         // An agent may not have the first plan with the new names yet.
         let is_former = state.is_named() && service.namespace().is_none() && !state.services.contains_key(service);
         let found =
             if is_former { state.find_name(&service.clone().into(), &BTreeSet::new()) } else { Ok(service.clone()) };
-        Some((service, revision, endpoints(state, seen, &found.ok()?)))
+        let mut endpoints = serving(state, seen, &found.ok()?);
+        for endpoint in &mut endpoints {
+            let node = zones.and_then(|spec| spec.fleet_node(endpoint.node.as_str()));
+            endpoint.zone = node.and_then(|node| node.machine.labels.get(Endpoint::ZONE).cloned());
+        }
+        Some((service, revision, Endpoints::new(endpoints)))
     });
     let changed = all.filter(|(_, revision, endpoints)| **revision != Some(endpoints.revision));
     changed.map(|(service, _, endpoints)| (service.clone(), endpoints)).collect()
+}
+
+fn has_proxy(state: &State, spec: &Spec, node: &Name) -> bool {
+    let mut services = state.placed.on_node(node.as_str()).filter_map(|(id, _)| spec.services.get(&id.service));
+    services.any(|service| service.unit.run.is_proxy())
 }
 
 fn serves(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &Assignment) -> bool {
@@ -111,10 +131,10 @@ mod tests {
         sample.place("web/0", "n1");
         let seen = Observations::new(time(0));
         let known = BTreeMap::from([(name("web"), None), (name("gone"), None)]);
-        let reported = changed_endpoints(&sample.state, &seen, &known);
+        let reported = changed_endpoints(&sample.state, &seen, &name("n1"), &known);
         assert_eq!(reported["web"].endpoints.len(), 1);
         assert!(reported["gone"].endpoints.is_empty());
         let known = reported.into_iter().map(|(service, endpoints)| (service, Some(endpoints.revision))).collect();
-        assert!(changed_endpoints(&sample.state, &seen, &known).is_empty());
+        assert!(changed_endpoints(&sample.state, &seen, &name("n1"), &known).is_empty());
     }
 }

@@ -21,6 +21,7 @@ mod status;
 mod volume_changes;
 mod volume_move;
 mod volumes;
+mod weights;
 
 pub use base::{base_history, base_status, node_history};
 pub use closure_distribution::ClosureDistribution;

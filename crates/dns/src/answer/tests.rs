@@ -22,6 +22,8 @@ fn endpoint(index: u32, address: &str) -> Endpoint {
         address: address.into(),
         ports,
         protocols: BTreeMap::new(),
+        zone: None,
+        weight: None,
     }
 }
 

@@ -1,19 +1,22 @@
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
-use icefield_emit::{Emitter, File, Target};
+use icefield_emit::{Emitter, EnvoyGateway, File, Target};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_placement::{Placement, Solution, Unplaced};
-use icefield_plan::{Fleet, compile, units_of};
-use icefield_spec::{ResolvedSpec, Spec};
+use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
+use icefield_spec::{Mesh, ResolvedSpec, ServiceName, Spec};
 
 use crate::args::SourceArgs;
 use crate::artefacts::Artefacts;
 use crate::command_error::CommandError;
 use crate::output;
+use crate::paint::style;
 use crate::render::count;
 use crate::source::Source;
 
@@ -47,18 +50,23 @@ const MONITORING: [(&str, &str, Monitoring); 3] = [
     ("grafana", "Dashboards for the cluster, its services and its objectives", grafana_dashboards),
 ];
 
+const ENVOY: &str = "envoy";
+
 #[derive(Debug, Clone, Copy)]
 enum CompileFormat {
     Nodes(Target),
     Monitoring(Monitoring),
+    Envoy,
 }
 
 fn formats() -> impl TypedValueParser<Value = CompileFormat> {
     let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
     let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
-    PossibleValuesParser::new(nodes.into_iter().chain(monitoring)).try_map(|name| {
+    let envoy = PossibleValue::new(ENVOY).help("A configuration of Envoy for each gateway");
+    PossibleValuesParser::new(nodes.into_iter().chain([envoy]).chain(monitoring)).try_map(|name| {
         match MONITORING.iter().find(|(own, ..)| *own == name) {
             Some((.., files)) => Ok(CompileFormat::Monitoring(*files)),
+            None if name == ENVOY => Ok(CompileFormat::Envoy),
             None => name.parse().map(CompileFormat::Nodes),
         }
     })
@@ -74,13 +82,15 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     let spec = Source::find(&arguments.source)?.load()?.spec.resolve();
     let target = match arguments.target {
         CompileFormat::Nodes(target) => target,
-        CompileFormat::Monitoring(files) => return write_monitoring(files(&spec), &arguments.out).map(|()| 0),
+        CompileFormat::Monitoring(files) => return write_texts(files(&spec), &arguments.out, "slo()").map(|()| 0),
+        CompileFormat::Envoy => return write_envoy(&spec, arguments).map(|()| 0),
     };
-    let placement = place(&spec, arguments.allow_unplaced)?;
-    let plans = compile(
-        &Fleet { spec: &spec, units: &units_of(&spec), addresses: &std::collections::BTreeMap::new() },
-        &placement,
-    );
+    let (spec, left_out) = without_proxies(&spec);
+    for name in left_out {
+        let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor checked" } else { "" };
+        warn(&format!("{name} is left out, because only agents run Icefield's proxy{effect}"));
+    }
+    let (placement, plans) = plans(&spec, arguments.allow_unplaced)?;
     let inexpressible = |error: icefield_emit::EmitError| CommandError::new(error.to_string());
     let emitter = Emitter::new(target, &spec, &plans).map_err(inexpressible)?;
     let mut artefacts = Artefacts::open(&arguments.out)?;
@@ -122,11 +132,41 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-fn write_monitoring(files: Vec<NamedText>, folder: &Path) -> Result<(), CommandError> {
+fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {
+    let mut rest = spec.clone();
+    let left_out = rest.remove_proxies();
+    (rest.resolve(), left_out)
+}
+
+fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<NodePlan>), CommandError> {
+    let placement = place(spec, allow_unplaced)?;
+    let plans = compile(&Fleet { spec, units: &units_of(spec), addresses: &BTreeMap::new() }, &placement);
+    Ok((placement, plans))
+}
+
+/// Writes a file for each gateway. Its endpoints are those of the files for nodes.
+fn write_envoy(spec: &Spec, arguments: &CompileArgs) -> Result<(), CommandError> {
+    let (rest, _) = without_proxies(spec);
+    let (endpoints, mut files) = (endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1), Vec::new());
+    for (name, gateway) in spec.gateways() {
+        let ports = &spec.services[name].unit.ports;
+        let envoy = EnvoyGateway { gateway, ports, address: Ipv4Addr::UNSPECIFIED.into(), endpoints: &endpoints };
+        envoy.notes(&rest).iter().for_each(|note| warn(&format!("{name}: {note}")));
+        files.push((format!("{}.json", name.file_name()), format!("{:#}\n", envoy.static_config())));
+    }
+    write_texts(files, &arguments.out, "gateway()")
+}
+
+fn warn(text: &str) {
+    output::print_to_stderr(&format!("{} {text}\n", style("!").yellow()));
+}
+
+/// Writes the files that the calls of `function` give.
+fn write_texts(files: Vec<NamedText>, folder: &Path, function: &str) -> Result<(), CommandError> {
     let mut artefacts = Artefacts::open(folder)?;
     artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;
     match artefacts.finish()? {
-        0 => output::line("wrote no files: the file declares no slo()"),
+        0 => output::line(&format!("wrote no files: the file declares no {function}")),
         written => output::line(&format!("wrote {} to {}", count(written as u64, "file"), folder.display())),
     }
 }

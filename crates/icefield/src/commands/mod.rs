@@ -56,5 +56,6 @@ pub(crate) mod upgrade;
 pub(crate) mod volume;
 mod volume_move;
 pub(crate) mod watch;
+pub(crate) mod xds;
 
 pub(crate) use import_compose::{ComposeFolder, find_compose_file};

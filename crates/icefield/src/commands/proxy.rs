@@ -6,7 +6,7 @@ use icefield_proxy::{ListeningPort, ProxyFiles};
 use crate::command_error::CommandError;
 use crate::{daemon, open_files};
 
-/// Runs the proxy of a gateway for an agent
+/// Runs the proxy of a gateway or of the mesh for an agent
 #[derive(Debug, Args)]
 pub(crate) struct ProxyArgs {
     /// The file with the routes

@@ -60,6 +60,12 @@ pub(crate) static GATEWAY: Function = Function {
                 "True",
                 "True to write a line for each request, which `icefield logs` shows.",
             ),
+            optional(
+                "proxy",
+                "\"envoy\"",
+                "\"icefield\"",
+                "\"envoy\" if your own Envoy serves the routes, by `icefield xds`. Then no node runs the gateway.",
+            ),
             optional("cpu", "1", "\"100m\"", "The processor time that is reserved on each node."),
             optional("memory", "\"1GiB\"", "\"256MiB\"", "The memory on each node, which is also its limit."),
             rule::TOLERATE,
@@ -78,7 +84,7 @@ pub(crate) static GATEWAY: Function = Function {
         let (health, drain) = (port.map(|port| Health::new(Probe::Tcp { port })), Millis::new(0));
         let unit = Unit { ports, health, drain, ..Unit::new(Run::Gateway {}, cpu, memory) };
         let service = Service {
-            daemon: true,
+            daemon: call.field_or("proxy", true, |arg| arg.choice(&[("icefield", true), ("envoy", false)])),
             namespace: steering::namespace(call),
             priority: steering::priority(call),
             rules: Rules {

@@ -5,6 +5,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::call_site::Location;
 use crate::component::Component;
+use crate::declarations::Declarations;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional, required};
 use crate::report::Report;
 use crate::session::Session;
@@ -80,33 +81,42 @@ pub(crate) struct LooseObjective {
 /// Gives each objective to its service.
 pub(crate) fn attach_objectives(session: &Session<'_>) {
     let declarations = &mut *session.declarations.borrow_mut();
-    let services = &mut declarations.spec.services;
     // More than the limit is refused anyway, and each one takes a look at all services.
     for LooseObjective { name, service, place, objective } in
-        declarations.objectives.drain(..).take(Objective::MOST + 1)
+        std::mem::take(&mut declarations.objectives).into_iter().take(Objective::MOST + 1)
     {
-        let is_meant = |full: &&ServiceName| service.namespace().is_none() && full.name() == service.name();
-        let found: Vec<ServiceName> = match services.contains_key(&service) {
-            true => vec![service.clone()],
-            false => services.keys().filter(is_meant).take(2).cloned().collect(),
-        };
-        let report = match &found[..] {
-            [full] => match services.get_mut(full).and_then(|own| own.objectives.insert(name.clone(), objective)) {
-                Some(_) => Report::new(place, format!("{service} has an objective {name} already")),
-                None => continue,
-            },
-            [first, ..] => {
-                Report::new(place, format!("several services are called {service}")).help(format!("write \"{first}\""))
-            }
-            [] if declarations.incomplete => continue,
-            [] => {
-                let near = nearest(service.name(), services.keys().map(ServiceName::name));
-                Report::new(place, format!("this file has no service {service}"))
-                    .help(near.map(|near| format!("did you mean \"{near}\"?")))
-            }
-        };
-        session.report(report);
+        let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };
+        let own = declarations.spec.services.get_mut(&full);
+        if own.and_then(|own| own.objectives.insert(name.clone(), objective)).is_some() {
+            session.report(Report::new(place, format!("{service} has an objective {name} already")));
+        }
     }
+}
+
+/// Returns the full name of the one service of this file that is called `service`. Reports at `place` if there is no such one.
+pub(super) fn find_in_file(
+    session: &Session<'_>,
+    declarations: &Declarations,
+    service: &ServiceName,
+    place: &Location,
+) -> Option<ServiceName> {
+    let services = &declarations.spec.services;
+    if services.contains_key(service) {
+        return Some(service.clone());
+    }
+    let mut found = services.keys().filter(|full| service.namespace().is_none() && full.name() == service.name());
+    session.report(match (found.next(), found.next()) {
+        (Some(full), None) => return Some(full.clone()),
+        (Some(first), Some(_)) => Report::new(place.clone(), format!("several services are called {service}"))
+            .help(format!("write \"{first}\"")),
+        (None, _) if declarations.incomplete => return None,
+        (None, _) => {
+            let near = nearest(service.name(), services.keys().map(ServiceName::name));
+            Report::new(place.clone(), format!("this file has no service {service}"))
+                .help(near.map(|near| format!("did you mean \"{near}\"?")))
+        }
+    });
+    None
 }
 
 fn percent(arg: &Arg<'_, '_>) -> Option<Percent> {

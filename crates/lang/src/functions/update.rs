@@ -53,6 +53,12 @@ pub(crate) static CANARY: Function = Function {
             optional("count", "1", "1", "The number of replicas to update first."),
             optional("percent", "10", "None", "The percentage to update first, instead of a number; at least one."),
             optional("hold", "\"10m\"", "\"30s\"", "The time that they must stay healthy before the others follow."),
+            optional(
+                "traffic",
+                "5",
+                "None",
+                "The percentage of requests that gateways and the mesh send to them; by default as many as to any replica.",
+            ),
             CONFIRM,
             MAX_UNAVAILABLE,
             MAX_SURGE,
@@ -71,7 +77,8 @@ pub(crate) static CANARY: Function = Function {
         }
         let share = percent.map(Share::Percent).or(count.map(Share::Count)).unwrap_or(Share::Count(1));
         let wait = wait(call, DEFAULT_HOLD);
-        let update = rolling(call, Strategy::Canary { share, wait });
+        let traffic = call.field("traffic", |arg| arg.whole(0, 100));
+        let update = Update { traffic, ..rolling(call, Strategy::Canary { share, wait }) };
         outcome(call, update)
     },
 };

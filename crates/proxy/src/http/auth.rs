@@ -11,7 +11,7 @@ use hyper::{HeaderMap, Request, Response};
 use super::body::{Content, Upload};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
 use super::refusal::Refusal;
-use super::upstream;
+use super::upstream::{self, Upstream};
 use crate::table::Auth;
 
 /// The names of users by the hash of `USER:PASSWORD`. Comparing hashes takes a time that tells nothing of a password.
@@ -66,12 +66,8 @@ pub(super) async fn check(
                 head.uri.path_and_query().map_or("/", |target| target.as_str()),
             );
             let target = path.parse().map_err(|_| Refusal::BadAnswer)?;
-            let answer = upstream::exchange(
-                balancer,
-                upstream::request_for(question, target, Upload::default(), false)?,
-                timeout,
-            )
-            .await?;
+            let question = upstream::request_for(question, target, Upload::default(), false)?;
+            let answer = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
             if answer.status().is_informational() {
                 return Err(Refusal::BadAnswer);
             } else if !answer.status().is_success() {

@@ -1,9 +1,9 @@
 //! The bodies of requests and answers. They are streamed, and never held as a whole.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -13,12 +13,19 @@ use super::BoxError;
 use super::compress::Gzip;
 use super::pool::Lease;
 use super::request::Exchange;
+use crate::lock;
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// The body of a request on its way to a replica. The default is an empty one.
 #[derive(Default)]
-pub(super) struct Upload(Option<(Incoming, Arc<UploadProgress>)>);
+pub(super) enum Upload {
+    #[default]
+    Empty,
+    Arriving(Incoming, Arc<UploadProgress>),
+    /// The rest of a body that is sent again.
+    Repeated(Bytes),
+}
 
 /// The state of an [`Upload`], for the task that waits for the answer.
 #[derive(Default)]
@@ -28,23 +35,43 @@ pub(super) struct UploadProgress {
     pub(super) bytes: AtomicU64,
     /// True if the client has broken off, or sent something malformed.
     pub(super) has_failed: AtomicBool,
+    /// The length of the body and its bytes so far, if they are kept.
+    copy: Option<(u64, Mutex<Vec<u8>>)>,
 }
 
 impl UploadProgress {
     pub(super) fn is_too_large(&self) -> bool {
         self.bytes.load(Relaxed) > self.limit
     }
+
+    pub(super) const fn keeps_copy(&self) -> bool {
+        self.copy.is_some()
+    }
+
+    /// Returns the same body again, if all of it was kept.
+    pub(super) fn repeat(&self) -> Option<Upload> {
+        let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, lock(bytes)))?;
+        (bytes.len() as u64 == length).then(|| Upload::Repeated(bytes.clone().into()))
+    }
 }
 
 impl Upload {
-    /// Creates a body that fails after `limit` bytes.
-    pub(super) fn new(body: Incoming, limit: u64) -> Self {
-        Self((!body.is_end_stream()).then(|| (body, Arc::new(UploadProgress { limit, ..UploadProgress::default() }))))
+    /// The longest body of which a copy is kept, in bytes.
+    const MAX_COPY: u64 = 16 << 10;
+
+    /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short one can be repeated.
+    pub(super) fn new(body: Incoming, limit: u64, keeps_copy: bool) -> Self {
+        if body.is_end_stream() {
+            return Self::Empty;
+        }
+        let length = body.size_hint().exact().filter(|length| keeps_copy && *length <= Self::MAX_COPY);
+        let copy = length.map(|length| (length, Mutex::default()));
+        Self::Arriving(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
     }
 
-    /// Returns its state; `None` if it is empty.
+    /// Returns its state; `None` if nothing is to arrive.
     pub(super) fn progress(&self) -> Option<Arc<UploadProgress>> {
-        self.0.as_ref().map(|(_, progress)| Arc::clone(progress))
+        if let Self::Arriving(_, progress) = self { Some(Arc::clone(progress)) } else { None }
     }
 }
 
@@ -52,12 +79,19 @@ impl Body for Upload {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
-        let Some((body, progress)) = &mut self.0 else { return Poll::Ready(None) };
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let (body, progress) = match self.get_mut() {
+            Self::Empty => return Poll::Ready(None),
+            Self::Repeated(bytes) => return take_frame(bytes),
+            Self::Arriving(body, progress) => (body, progress),
+        };
         let frame = ready!(Pin::new(body).poll_frame(context));
         match &frame {
             Some(Ok(frame)) => {
                 progress.bytes.fetch_add(length(frame), Relaxed);
+                if let Some(((_, copy), data)) = progress.copy.as_ref().zip(frame.data_ref()) {
+                    lock(copy).extend_from_slice(data);
+                }
             }
             Some(Err(_)) => progress.has_failed.store(true, Relaxed),
             None => {}
@@ -70,12 +104,25 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        match self {
+            Self::Empty => true,
+            Self::Arriving(body, _) => body.is_end_stream(),
+            Self::Repeated(bytes) => bytes.is_empty(),
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::Arriving(body, _) => body.size_hint(),
+            Self::Repeated(bytes) => SizeHint::with_exact(bytes.len() as u64),
+        }
     }
+}
+
+/// Returns all `bytes` as one frame, and the end after that.
+fn take_frame(bytes: &mut Bytes) -> Polled {
+    Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
 }
 
 /// The body of an answer.
@@ -91,7 +138,7 @@ impl Body for Content {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         match self.get_mut() {
-            Self::Fixed(bytes) => Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes))))),
+            Self::Fixed(bytes) => take_frame(bytes),
             Self::Replica { body, .. } => Pin::new(body).poll_frame(context).map_err(Into::into),
             Self::Compressed(gzip) => gzip.poll_frame(context),
         }
@@ -125,6 +172,9 @@ impl Body for Download {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        if matches!(self.content, Content::Replica { .. }) && self.exchange.is_revoked() {
+            return Poll::Ready(Some(Err("the rules no longer allow the request".into())));
+        }
         let polled = Pin::new(&mut self.content).poll_frame(context);
         self.exchange.set_waiting(polled.is_pending());
         if let Poll::Ready(Some(Ok(frame))) = &polled {

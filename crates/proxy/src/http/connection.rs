@@ -1,6 +1,7 @@
 //! The connection of one client: its protocol, and its end if the client is too slow or the worker is replaced.
 
 use std::convert::Infallible;
+use std::net::SocketAddrV4;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -9,14 +10,19 @@ use std::time::Duration;
 
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
+use hyper::{Method, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
+use icefield_spec::ServiceName;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::server::TlsStream;
 
 use super::request::handle;
 use crate::certificates::ACME_PROTOCOL;
 use crate::limits::Slot;
+use crate::mesh::InboundCall;
+use crate::table::Table;
 use crate::worker::Proxy;
 
 /// The longest wait for a handshake or for the first bytes.
@@ -25,15 +31,30 @@ const GREETING: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(60);
 /// The same while the worker drains. A client that is still active gets `Connection: close`, which cannot cross one of its requests.
 const IDLE_DRAINING: Duration = Duration::from_secs(2);
+/// The first bytes of HTTP/2.
+const PREFACE: [u8; 3] = *b"PRI";
 /// The largest head of a request or an answer, in bytes.
 pub(super) const MAX_HEAD: usize = 64 << 10;
 /// The number of requests that a connection may cancel beyond those that it lets finish (CVE-2023-44487).
 const MAX_CANCELLED: u32 = 200;
 
+/// The part that the proxy plays on a connection.
+pub(crate) enum Role {
+    Gateway,
+    /// It leads the requests of a service of this node to an address of the mesh. `caller` is `None` for any other program.
+    Outbound {
+        caller: Option<ServiceName>,
+        target: SocketAddrV4,
+    },
+    /// It checks the requests for a replica of this node.
+    Inbound(InboundCall),
+}
+
 /// The state of a client's connection that its requests share.
 pub(super) struct Connection {
     pub(super) proxy: Arc<Proxy>,
     pub(super) slot: Slot,
+    pub(super) role: Role,
     pub(super) is_secure: bool,
     /// The number of requests that wait for a replica, and not for the client.
     pub(super) waiting: AtomicU32,
@@ -44,10 +65,19 @@ pub(super) struct Connection {
 }
 
 /// Serves a connection without TLS: HTTP/1.1, or HTTP/2 if the client begins with its preface, as those of gRPC do.
-pub(crate) async fn serve_plain(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot) {
-    let mut start = [0; 3];
-    if let Ok(Ok(1..)) = timeout(GREETING, socket.peek(&mut start)).await {
-        Connection::new(proxy, slot, false).serve(socket, &start == b"PRI").await;
+pub(crate) async fn serve_plain(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot, role: Role) {
+    // Programs open connections before they need them.
+    let (mut start, patience) = ([0; 3], if matches!(role, Role::Gateway) { GREETING } else { IDLE });
+    if let Ok(Ok(1..)) = timeout(patience, socket.peek(&mut start)).await {
+        Connection::new(proxy, slot, role, false).serve(socket, start == PREFACE).await;
+    }
+}
+
+/// Serves a tunnel of the mesh, in the same protocols.
+pub(crate) async fn serve_tunnel(proxy: Arc<Proxy>, mut tunnel: TlsStream<TcpStream>, slot: Slot, call: InboundCall) {
+    if let Ok(Ok(start @ [_, ..])) = timeout(IDLE, tunnel.fill_buf()).await {
+        let is_http2 = start.starts_with(&PREFACE);
+        Connection::new(proxy, slot, Role::Inbound(call), true).serve(tunnel, is_http2).await;
     }
 }
 
@@ -57,18 +87,24 @@ pub(crate) async fn serve_tls(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot) 
     let protocol = stream.get_ref().1.alpn_protocol();
     if protocol != Some(ACME_PROTOCOL) {
         let is_http2 = protocol == Some(b"h2");
-        Connection::new(proxy, slot, true).serve(stream, is_http2).await;
+        Connection::new(proxy, slot, Role::Gateway, true).serve(stream, is_http2).await;
     }
 }
 
 impl Connection {
-    fn new(proxy: Arc<Proxy>, slot: Slot, is_secure: bool) -> Arc<Self> {
+    fn new(proxy: Arc<Proxy>, slot: Slot, role: Role, is_secure: bool) -> Arc<Self> {
         let (waiting, progress, cancelled) = Default::default();
-        Arc::new(Self { proxy, slot, is_secure, waiting, progress, cancelled })
+        Arc::new(Self { proxy, slot, role, is_secure, waiting, progress, cancelled })
+    }
+
+    /// True if the rules of the mesh have allowed a request, and no longer do.
+    pub(super) fn is_revoked(&self, table: &Table, (method, uri): (&Method, &Uri)) -> bool {
+        matches!(&self.role, Role::Inbound(call) if call.is_revoked(&table.mesh, (method.as_str(), uri.path())))
     }
 
     pub(super) fn is_abusive(&self) -> bool {
-        self.cancelled.load(Relaxed) > MAX_CANCELLED
+        // Services cancel calls as a matter of course, and many of them share a tunnel.
+        matches!(self.role, Role::Gateway) && self.cancelled.load(Relaxed) > MAX_CANCELLED
     }
 
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
@@ -79,7 +115,9 @@ impl Connection {
         });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder.timer(TokioTimer::new()).max_concurrent_streams(100).max_header_list_size(MAX_HEAD as u32);
+            // In the mesh, one connection carries all calls of a service, some of which never end.
+            let streams = if matches!(self.role, Role::Gateway) { 100 } else { 2_000 };
+            builder.timer(TokioTimer::new()).max_concurrent_streams(streams).max_header_list_size(MAX_HEAD as u32);
             builder
                 .initial_connection_window_size(512 << 10)
                 .initial_stream_window_size(256 << 10)

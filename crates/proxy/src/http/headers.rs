@@ -89,10 +89,18 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     });
 }
 
-/// Turns the headers from a client into those for a replica.
-pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: &HeaderValue) {
+/// Removes them from a request, except the one that gRPC needs.
+pub(super) fn remove_hop_by_hop_of_request(headers: &mut HeaderMap) {
     let has_trailers = has_token(headers, &TE, "trailers");
     remove_hop_by_hop(headers);
+    if has_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+}
+
+/// Turns the headers from a client into those for a replica.
+pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: &HeaderValue) {
+    remove_hop_by_hop_of_request(headers);
     // Replicas believe these. CGI reads `_` as `-`, and takes `Proxy` for its own setting (CVE-2016-5385).
     remove_where(headers, |name| {
         name == "forwarded"
@@ -100,9 +108,6 @@ pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: &HeaderValu
             || same_name(name, "x-real-ip")
             || name.get(..12).is_some_and(|start| same_name(start, "x-forwarded-"))
     });
-    if has_trailers {
-        headers.insert(TE, HeaderValue::from_static("trailers"));
-    }
     // HTTP/2 may split the cookies, and HTTP/1.1 may not.
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();

@@ -1,4 +1,4 @@
-//! HTTP: a request passes `connection`, `request` (the route's rules), and `upstream` (the exchange with a replica).
+//! HTTP: a request passes `connection`, `request` (a gateway's rules) or `mesh`, and `upstream` (the exchange with a replica).
 //!
 //! No byte of a head is passed on as it came. Each request is parsed and written anew, with one unambiguous length, so a client and a
 //! replica cannot disagree about where it ends.
@@ -7,7 +7,9 @@ mod auth;
 mod body;
 mod compress;
 mod connection;
+mod deadline;
 mod headers;
+mod mesh;
 mod pool;
 mod refusal;
 mod request;
@@ -15,7 +17,7 @@ mod target;
 mod upstream;
 
 pub(crate) use auth::Users;
-pub(crate) use connection::{serve_plain, serve_tls};
+pub(crate) use connection::{Role, serve_plain, serve_tls, serve_tunnel};
 pub(crate) use pool::Pool;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -1,4 +1,4 @@
-//! The answers that the gateway gives by itself.
+//! The answers that the proxy gives by itself.
 
 use std::time::Duration;
 
@@ -17,6 +17,10 @@ pub(super) enum Refusal {
     Unauthorized,
     #[error("requests from this address are not served")]
     Forbidden,
+    #[error("no rule of the mesh allows this call")]
+    Denied,
+    #[error("the mesh takes calls only from replicas that name the service in `uses`")]
+    UnknownCaller,
     #[error("there is no route for this host and path")]
     NoRoute,
     #[error("the body is too large")]
@@ -37,7 +41,7 @@ impl Refusal {
         let status = match self {
             Self::Malformed => 400,
             Self::Unauthorized => 401,
-            Self::Forbidden => 403,
+            Self::Forbidden | Self::Denied | Self::UnknownCaller => 403,
             Self::NoRoute => 404,
             Self::TooLarge => 413,
             Self::TooMany(_) => 429,

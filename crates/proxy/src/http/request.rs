@@ -12,10 +12,11 @@ use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
 
 use super::body::{Content, Download, Upload};
-use super::connection::Connection;
+use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
 use super::refusal::{Refusal, page, redirect};
-use super::{auth, compress, target, upstream};
+use super::upstream::{self, Upstream};
+use super::{auth, compress, deadline, mesh, target};
 use crate::limits::Slot;
 use crate::table::{Rule, Table};
 
@@ -29,6 +30,8 @@ pub(super) struct Exchange {
     authority: Option<Authority>,
     /// The request, if it is to be logged.
     logged: Option<(Method, Uri, Version)>,
+    /// The request, if the rules of the mesh can take it back.
+    ruled: Option<(Method, Uri)>,
     start: Instant,
     /// The status of the answer; `None` if the client has not waited for one.
     status: Option<StatusCode>,
@@ -45,6 +48,7 @@ pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incomin
     let (table, version) = (connection.proxy.table(), request.version());
     let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
     let mut exchange = Exchange {
+        ruled: matches!(connection.role, Role::Inbound(_)).then(|| (request.method().clone(), request.uri().clone())),
         connection,
         client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
         authority: target::authority(&request),
@@ -88,6 +92,12 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
 }
 
 impl Exchange {
+    /// True if no more of the answer may pass.
+    pub(super) fn is_revoked(&self) -> bool {
+        let connection = &self.connection;
+        self.ruled.as_ref().is_some_and(|(method, uri)| connection.is_revoked(&connection.proxy.table(), (method, uri)))
+    }
+
     /// Records progress, and who is to make the next step: a replica, or the client.
     pub(super) fn set_waiting(&mut self, for_replica: bool) {
         self.connection.progress.fetch_add(1, Relaxed);
@@ -107,6 +117,9 @@ impl Exchange {
         if headers::tokens(request.headers(), &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
         {
             return Err(Refusal::Malformed);
+        }
+        if !matches!(self.connection.role, Role::Gateway) {
+            return mesh::answer(&self.connection, table, request).await;
         }
         let authority =
             self.authority.as_ref().filter(|_| request.method() != Method::CONNECT).ok_or(Refusal::Malformed)?;
@@ -161,8 +174,7 @@ impl Exchange {
     /// Checks the login, and gets the answer from where the route leads.
     async fn follow(&mut self, rule: &Rule, mut request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
         let (route, timeout) = (&rule.route, rule.route.timeout.unwrap_or(Route::TIMEOUT).duration());
-        let is_websocket = request.version() == Version::HTTP_11 && headers::is_websocket(request.headers());
-        let websocket = is_websocket.then(|| hyper::upgrade::on(&mut request));
+        let websocket = upstream::websocket(&mut request);
         let (mut head, body) = request.into_parts();
         let host =
             self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok()).ok_or(Refusal::Malformed)?;
@@ -186,24 +198,18 @@ impl Exchange {
             headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
         }
         headers::change(&mut head.headers, &rule.request_headers);
-        if is_websocket {
-            headers::mark_websocket(&mut head.headers);
+        if route.timeout.is_some() {
+            deadline::limit(&mut head.headers, timeout);
         }
         let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         let is_grpc =
             head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
-        let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get));
-        let request = upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))?;
-        let mut response = upstream::exchange(&rule.balancer, request, timeout).await?;
+        let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
+        let request = upstream::request_for(head, target, body, websocket.is_none() && (route.http2 || is_grpc))?;
+        let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout: Some(timeout) };
+        let response = upstream.forward(&self.connection, request, websocket).await?;
         if let Content::Replica { lease, .. } = response.body() {
             self.replica = Some(lease.load.0.address);
-        }
-        let is_granted = headers::is_websocket(response.headers());
-        headers::remove_hop_by_hop(response.headers_mut());
-        if response.status().is_informational() {
-            let client = websocket.filter(|_| is_granted).ok_or(Refusal::BadAnswer)?;
-            upstream::open_tunnel(Arc::clone(&self.connection), client, &mut response);
-            headers::mark_websocket(response.headers_mut());
         }
         Ok(response)
     }

@@ -3,21 +3,43 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use hyper::body::Body as _;
-use hyper::header::{CONTENT_LENGTH, HOST, HeaderValue, TE, TRANSFER_ENCODING};
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
-use hyper::{Request, Response, Uri, Version};
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
 
-use super::body::{Content, Upload};
+use super::body::{Content, Upload, UploadProgress};
 use super::connection::Connection;
-use super::headers;
 use super::pool::{Lease, SendError};
 use super::refusal::Refusal;
+use super::{deadline, headers};
 use crate::balancer::{ATTEMPTS, Balancer};
+use crate::lock;
+use crate::mesh::Identity;
+
+/// The header by which the proxy on a replica's node says that an answer is its own: 503 if the replica has not seen the request, and 502
+/// if it may have.
+pub(super) const FAILURE: HeaderName = HeaderName::from_static("icefield-failure");
+
+/// The replicas that can answer a request, and the way to them.
+#[derive(Clone, Copy)]
+pub(super) struct Upstream<'a> {
+    pub(super) balancer: &'a Balancer,
+    /// The service in whose name tunnels of the mesh are opened.
+    pub(super) caller: Option<&'a Identity>,
+    /// The longest wait for the head of the answer, unless the request has a shorter one.
+    pub(super) timeout: Option<Duration>,
+}
+
+/// Returns the client's side of a WebSocket, if the request asks for one.
+pub(super) fn websocket(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
+    (request.version() == Version::HTTP_11 && headers::is_websocket(request.headers()))
+        .then(|| hyper::upgrade::on(request))
+}
 
 /// Makes the request for a replica from a head whose headers are ready, and the path and query `target`.
 pub(super) fn request_for(
@@ -48,58 +70,122 @@ pub(super) fn request_for(
     Ok(Request::from_parts(head, body))
 }
 
-/// Gets the head of an answer from one of the replicas. `timeout` starts anew for as long as the request's body keeps arriving.
-pub(super) async fn exchange(
-    balancer: &Balancer,
-    request: Request<Upload>,
-    timeout: Duration,
-) -> Result<Response<Content>, Refusal> {
-    let upload = request.body().progress();
-    let mut answer = pin!(attempts(balancer, request));
-    let (steps, mut silent, mut uploaded) = (if upload.is_some() { 8 } else { 1 }, 0, 0);
-    let result = loop {
-        if let Ok(result) = tokio::time::timeout(timeout / steps, &mut answer).await {
-            break result;
+impl Upstream<'_> {
+    /// Gets the answer for a client. If that has asked for a `websocket` and gets one, it is connected with the replica.
+    pub(super) async fn forward(
+        self,
+        connection: &Arc<Connection>,
+        mut request: Request<Upload>,
+        websocket: Option<OnUpgrade>,
+    ) -> Result<Response<Content>, Refusal> {
+        let websocket = websocket.map(|client| (client, request.method().clone(), request.uri().clone()));
+        if websocket.is_some() {
+            headers::mark_websocket(request.headers_mut());
         }
-        let bytes = upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed));
-        (silent, uploaded) = (if bytes == uploaded { silent + 1 } else { 0 }, bytes);
-        if silent == steps {
-            break Err(Refusal::Timeout);
+        let mut response = self.exchange(request).await?;
+        let is_granted = response.status().is_informational() && headers::is_websocket(response.headers());
+        headers::remove_hop_by_hop(response.headers_mut());
+        if response.status().is_informational() {
+            open_websocket(
+                Arc::clone(connection),
+                websocket.filter(|_| is_granted).ok_or(Refusal::BadAnswer)?,
+                &mut response,
+            );
+            headers::mark_websocket(response.headers_mut());
         }
-    };
-    result.map_err(|refusal| match upload {
-        Some(upload) if upload.is_too_large() => Refusal::TooLarge,
-        Some(upload) if upload.has_failed.load(Relaxed) => Refusal::Malformed,
-        _ => refusal,
-    })
-}
+        Ok(response)
+    }
 
-/// Tries replicas until one answers. A request that a replica may have seen is repeated only if its method is safe and it has no body.
-async fn attempts(balancer: &Balancer, mut request: Request<Upload>) -> Result<Response<Content>, Refusal> {
-    let mut tried = Vec::new();
-    loop {
-        let mut lease = Lease::new(balancer.pick(&tried).ok_or(Refusal::Unreachable)?);
-        let (head, body) = request.into_parts();
-        let copy = (head.method.is_safe() && body.is_end_stream()).then(|| head.clone());
-        let (again, refusal) = match lease.send(Request::from_parts(head, body)).await {
-            Ok(response) => return Ok(response.map(|body| Content::Replica { body, lease })),
-            Err(SendError::NotSent(request)) => (Some(*request), Refusal::Unreachable),
-            Err(SendError::Failed) => {
-                (copy.map(|head| Request::from_parts(head, Upload::default())), Refusal::BadAnswer)
+    /// Gets the head of an answer from one of the replicas. The timeout starts anew for as long as the request's body keeps arriving.
+    pub(super) async fn exchange(self, request: Request<Upload>) -> Result<Response<Content>, Refusal> {
+        let upload = request.body().progress();
+        let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
+        let mut answer = pin!(self.attempts(request, upload.as_deref()));
+        let (steps, mut silent, mut uploaded) = (if upload.is_some() { 8 } else { 1 }, 0, 0);
+        let result = loop {
+            let Some(timeout) = timeout else { break (&mut answer).await };
+            if let Ok(result) = tokio::time::timeout(timeout / steps, &mut answer).await {
+                break result;
+            }
+            let bytes = upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed));
+            (silent, uploaded) = (if bytes == uploaded { silent + 1 } else { 0 }, bytes);
+            if silent == steps {
+                break Err(Refusal::Timeout);
             }
         };
-        tried.push(lease.load.0.address);
-        request = again.filter(|_| tried.len() < ATTEMPTS).ok_or(refusal)?;
+        result.map_err(|refusal| upload.as_deref().and_then(fault_of_client).unwrap_or(refusal))
+    }
+
+    /// Tries replicas until one answers. A request that a replica may have seen is repeated only if its method is safe and it has no
+    /// body, and within that replica's budget.
+    async fn attempts(
+        self,
+        mut request: Request<Upload>,
+        upload: Option<&UploadProgress>,
+    ) -> Result<Response<Content>, Refusal> {
+        let is_safe = request.method().is_safe() && upload.is_none();
+        let keeps_head = is_safe || self.caller.is_some() && upload.is_none_or(UploadProgress::keeps_copy);
+        let mut tried = Vec::new();
+        loop {
+            let start = Instant::now();
+            let mut lease = Lease::new(self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?, start);
+            let (head, body) = request.into_parts();
+            let head_copy = keeps_head.then(|| head.clone());
+            let copy =
+                || Some(Request::from_parts(head_copy?, upload.map_or(Some(Upload::Empty), UploadProgress::repeat)?));
+            let result = lease.send(Request::from_parts(head, body), self.caller).await;
+            let (now, replica) = (Instant::now(), &lease.load.0);
+            let is_of_proxy =
+                |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE);
+            let (again, refusal) = match result {
+                Ok(response) if !is_of_proxy(&response) => {
+                    match response.status().is_server_error() {
+                        true => self.balancer.add_failure(replica, now - start, now),
+                        false => lock(&replica.record).add_success(now - start, now),
+                    }
+                    return Ok(response.map(|body| Content::Replica { body, lease }));
+                }
+                Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
+                    replica.eject(&"the proxy on its node cannot reach it");
+                    (copy(), Refusal::Unreachable)
+                }
+                Err(SendError::NotSent(request)) => (Some(*request), Refusal::Unreachable),
+                Err(SendError::Denied) => return Err(Refusal::Denied),
+                Ok(_) | Err(SendError::Failed) => {
+                    if upload.and_then(fault_of_client).is_none() {
+                        self.balancer.add_failure(replica, now - start, now);
+                    }
+                    (copy().filter(|_| is_safe && lock(&replica.record).take_retry(now)), Refusal::BadAnswer)
+                }
+            };
+            tried.push(replica.address);
+            request = again.filter(|_| tried.len() < ATTEMPTS).ok_or(refusal)?;
+            deadline::shorten(request.headers_mut(), now - start);
+        }
     }
 }
 
+/// Returns the refusal for a body that has failed by the client's fault.
+fn fault_of_client(upload: &UploadProgress) -> Option<Refusal> {
+    let malformed = upload.has_failed.load(Relaxed).then_some(Refusal::Malformed);
+    upload.is_too_large().then_some(Refusal::TooLarge).or(malformed)
+}
+
 /// Connects the client with the replica that has granted it a WebSocket by `response`.
-pub(super) fn open_tunnel(connection: Arc<Connection>, client: OnUpgrade, response: &mut Response<Content>) {
+fn open_websocket(
+    connection: Arc<Connection>,
+    (client, method, uri): (OnUpgrade, Method, Uri),
+    response: &mut Response<Content>,
+) {
     let replica = hyper::upgrade::on(&mut *response);
     let content = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
     tokio::spawn(async move {
         if let Ok((client, replica)) = tokio::try_join!(client, replica) {
-            let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(replica)).await;
+            let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
+            tokio::select! {
+                _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
+                () = connection.proxy.table.until(|table| connection.is_revoked(table, (&method, &uri)).then_some(())) => {}
+            }
         }
         // Until here it counts as a connection of the client and as load of the replica.
         drop((connection, content));

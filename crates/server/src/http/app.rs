@@ -59,6 +59,8 @@ pub(crate) struct App {
     pub(crate) throttle: std::sync::Mutex<RefusalThrottle>,
     /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
     pub(crate) renewal_limits: std::sync::Mutex<RateLimits<Identity>>,
+    /// Limits the events about calls that the mesh does not allow.
+    pub(crate) denial_limits: std::sync::Mutex<super::DenialLimits>,
     /// The names of pools that machines are joining under.
     pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.

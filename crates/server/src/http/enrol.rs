@@ -129,14 +129,19 @@ fn issue(
 ) -> Result<Chain, Failure> {
     let signer = app.vault.signer(state).map_err(no_signer)?.ok_or_else(no_trust)?;
     let from = now.max(first + Authority::BACKDATE.into());
-    signer.issue(request, identity, VALIDITY, from).map_err(|error| match error {
+    signer.issue(request, identity, VALIDITY, from).map_err(refused_request)
+}
+
+/// Explains why no certificate was issued.
+pub(super) fn refused_request(error: PkiError) -> Failure {
+    match error {
         PkiError::RefusedRequest(_) => Failure::invalid(error.to_string()),
         other => Failure::new(ErrorCode::Internal, other.to_string()),
-    })
+    }
 }
 
 /// Explains why the authority's private key cannot be opened.
-fn no_signer(error: VaultError) -> Failure {
+pub(super) fn no_signer(error: VaultError) -> Failure {
     match error {
         VaultError::Closed => {
             let message = "this server cannot open the certificate authority's private key yet; try again in a moment";

@@ -173,7 +173,7 @@ async fn reply(
     let Promise { every, lease, fence } = app.leading.promise(node).await?;
     let state = app.group.state().await;
     let generation = state.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
-    let endpoints = app.leading.look(|seen| view::changed_endpoints(&state, seen, known)).await?;
+    let endpoints = app.leading.look(|seen| view::changed_endpoints(&state, seen, node, known)).await?;
     let trust = state.trust.mark;
     let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
     Ok(HeartbeatReply { generation, every, lease, fence, unknown: false, endpoints, trust, servers })

@@ -13,8 +13,8 @@ use super::failure::Failure;
 use super::guard::front;
 use super::handler::{Route, route};
 use super::{
-    bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, metrics, nodes, packages, peers,
-    rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust, usage, volume_moves,
+    bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, mesh, metrics, nodes, packages,
+    peers, rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust, usage, volume_moves,
     volumes,
 };
 
@@ -92,6 +92,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(RemoveSecret, secrets::remove),
         route(GetRegistryLogin, secrets::registry_login),
         route(GetNodeSecrets, secrets::of_node),
+        route(IssueServiceCertificate, mesh::certificate),
+        route(ReportDeniedCalls, mesh::denied),
         route(GetClosurePeers, closures::peers),
         route(RegisterServerKey, secrets::server_key),
         route(GetBackupKey, secrets::backup_key),

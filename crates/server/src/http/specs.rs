@@ -208,10 +208,13 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
             format!("a server is silent, or runs an earlier version that cannot read the root of base {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
-    if let Some((name, _)) = spec.gateways().next()
+    let is_new = |service: &icefield_spec::Service| {
+        service.unit.run.is_proxy() || !service.allow.is_empty() || service.update.traffic.is_some()
+    };
+    if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_new(service))
         && !app.all_know(icefield_cluster::state::GATEWAYS).await
     {
-        let message = format!("a server is silent, or runs an earlier version that cannot read the gateway {name}");
+        let message = format!("a server is silent, or runs an earlier version that cannot read the service {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
     let is_measured = |service: &icefield_spec::Service| service.metrics.is_some() || !service.objectives.is_empty();

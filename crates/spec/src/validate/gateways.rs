@@ -70,7 +70,7 @@ impl Check<'_> {
             return;
         }
         let prefix = route.path.strip_suffix("/*");
-        if !is_plain_path(prefix.map_or(&route.path, |prefix| &route.path[..=prefix.len()])) {
+        if !is_path_pattern(&route.path) {
             self.report(at, format!("{:?} is not a path of a route", route.path)).help =
                 Some("write one path like \"/robots.txt\", or all below one like \"/api/*\"".into());
         } else if let Some(strip) = &route.strip {
@@ -141,6 +141,9 @@ impl Check<'_> {
                 _ if service.gateway.is_some() => {
                     (format!("{name} is a gateway, so requests could go in circles"), None)
                 }
+                _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => {
+                    (format!("{name} is in the mesh, which carries no UDP"), found.map(super::mesh::how_to_exclude))
+                }
                 (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not for UDP"), None),
                 (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not for TCP"), None),
                 (Some(_), ..) => continue,
@@ -198,6 +201,11 @@ impl Check<'_> {
             _ => {}
         }
     }
+}
+
+/// True if a text is one plain path, or one with `/*` at its end.
+pub(super) fn is_path_pattern(pattern: &str) -> bool {
+    is_plain_path(pattern.strip_suffix("/*").map_or(pattern, |prefix| &pattern[..=prefix.len()]))
 }
 
 /// True if all servers read a path in the same way: it has no escapes, no parameters, and no empty or relative parts.

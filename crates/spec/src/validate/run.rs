@@ -12,7 +12,7 @@ impl Check<'_> {
             Run::Nixos { modules, .. } if modules.is_empty() => {
                 self.report(&at, "at least one module is needed");
             }
-            Run::Nixos { .. } | Run::Gateway {} => {}
+            Run::Nixos { .. } | Run::Gateway {} | Run::Mesh {} => {}
             Run::Container(container) => self.container(path, unit, container),
             Run::Microvm(machine) => self.microvm(path, unit, machine),
         }

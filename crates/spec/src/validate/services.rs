@@ -33,6 +33,7 @@ impl<'a> Check<'a> {
         self.update(&path, service);
         self.monitoring(&path, service);
         self.gateway(&path, name, service);
+        self.mesh_service(&path, name, service);
     }
 
     /// Reports settings that do not fit a daemon, whose replicas depend on the nodes alone.

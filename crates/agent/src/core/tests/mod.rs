@@ -49,6 +49,8 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
         fetches: BTreeMap::new(),
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
+        mesh: None,
+        zone: None,
     };
     for (id, unit) in replicas {
         let id: ReplicaId = id.parse().unwrap();

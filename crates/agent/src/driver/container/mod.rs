@@ -24,7 +24,9 @@ use self::order::ContainerOrder;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
 use super::{Driver, DriverHost, DriverOrder, Launch, NotStarted, Task};
 use crate::accounts::Account;
+use crate::data::record;
 use crate::data::{Home, ReplicaHome};
+use crate::process::Process;
 use crate::shim::{ExecError, RunOrder, fail, join_beside_container, secrets_of};
 
 /// The files in a replica's folder that exist as long as Podman may know its container, and secrets for it.
@@ -112,4 +114,11 @@ impl Driver for ContainerDriver {
     fn shut_down(&self, home: &Home) {
         Podman::remove(home);
     }
+}
+
+/// Returns the first process of a run that is a container with a network of its own.
+pub(crate) fn first_process_of_container(order: &RunOrder, home: &ReplicaHome) -> Option<u32> {
+    sandbox::settings::<ContainerOrder>(order).ok()?.network?;
+    let process: Process = record::read(&home.root().join(PROCESS)).ok()??;
+    process.pid().filter(|_| process.is_alive())
 }

@@ -39,6 +39,14 @@ pub(crate) fn add_default_route(gateway: Ipv4Addr) -> io::Result<()> {
     request(NEW_ROUTE, REQUEST | CREATE, &route).doing("set a route")
 }
 
+/// Sends everything for a range of addresses to the loopback device.
+pub(crate) fn add_loopback_route(first: Ipv4Addr, prefix: u8) -> io::Result<()> {
+    // The same, with the scope of a link. The attributes are `RTA_DST` and `RTA_OIF`.
+    let device = [&8_u16.to_ne_bytes()[..], &4_u16.to_ne_bytes(), &LOOPBACK.to_ne_bytes()].concat();
+    let route = [&[INET, prefix, 0, 0, 254, 3, 253, 1, 0, 0, 0, 0][..], &attribute(1, first), &device].concat();
+    request(NEW_ROUTE, REQUEST | CREATE, &route).doing("set a route")
+}
+
 /// Keeps only `127.0.0.*` for the sandbox itself. Other loopback addresses then lead to the machine, where they are those of the
 /// nodes of `icefield dev`.
 pub(crate) fn share_loopback() -> io::Result<()> {

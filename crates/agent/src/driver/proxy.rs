@@ -3,19 +3,28 @@ use icefield_spec::{Port, ProxyConfig};
 use super::{Driver, DriverHost, DriverOrder, Launch, NotStarted};
 use crate::shim::ProgramOrder;
 
-/// Runs the proxy of a gateway, which is a part of the agent's own program.
-pub(super) struct GatewayDriver;
+/// Runs a proxy, which is a part of the agent's own program.
+pub(super) enum ProxyDriver {
+    Gateway,
+    Mesh,
+}
 
-impl Driver for GatewayDriver {
+impl Driver for ProxyDriver {
     fn name(&self) -> &'static str {
-        "gateway"
+        match self {
+            Self::Gateway => "gateway",
+            Self::Mesh => "mesh",
+        }
     }
 
     fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
-        let config = launch.files.join(ProxyConfig::FILE);
+        let (config, endpoints) = match self {
+            Self::Gateway => (launch.files.join(ProxyConfig::FILE), launch.endpoints.to_owned()),
+            Self::Mesh => (host.home.mesh().join(ProxyConfig::FILE), host.home.mesh_endpoints()),
+        };
         let address = launch.variables.get("ICEFIELD_ADDRESS").cloned().unwrap_or_default();
         let mut arguments = vec!["icefield".into(), "proxy".into()];
-        arguments.extend([config.as_path(), launch.endpoints].map(|path| path.to_string_lossy().into_owned()));
+        arguments.extend([config, endpoints].map(|path| path.to_string_lossy().into_owned()));
         arguments.push(address);
         for (name, number) in &launch.incarnation.ports {
             let protocol = if matches!(launch.unit.ports.get(name), Some(Port::Udp(_))) { "udp" } else { "tcp" };

@@ -1,0 +1,222 @@
+//! The part of the agent's loop that derives the node's mesh from its plan and its running replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use icefield_plan::{NodePlan, PlannedMesh, ReplicaId};
+use icefield_spec::{LocalService, Mesh, MeshConfig, Run, ServiceName, Unit};
+use tokio::sync::watch;
+
+use super::AgentLoop;
+use super::server_link::set;
+use crate::data::{Home, access, record};
+use crate::driver::first_process_of_container;
+use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets, container_addresses};
+
+/// The state of the mesh on this node.
+pub(super) struct NodeMesh {
+    /// The addresses; `None` without a mesh.
+    book: Option<AddressBook>,
+    /// The mesh that the plan alone asks for.
+    planned: Option<MeshInput>,
+    /// That mesh with what only running replicas tell, for the keeper.
+    pub(super) input: watch::Sender<Option<MeshInput>>,
+    /// The addresses that discovery names.
+    pub(super) published: watch::Sender<Arc<MeshTargets>>,
+    state: MeshState,
+}
+
+impl NodeMesh {
+    pub(super) fn open(home: &Home) -> Self {
+        let book = AddressBook::read(&home.mesh_addresses());
+        let published = watch::Sender::new(published(book.as_ref()));
+        Self { book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }
+    }
+
+    /// Returns what a replica waits for. It starts only once the proxy can carry its connections.
+    pub(super) fn missing_reason(&self, id: &ReplicaId, unit: &Unit) -> Option<String> {
+        let (is_ready, what) = match unit.run {
+            Run::Mesh {} => (self.state.is_configured, "its configuration"),
+            _ if !self.planned.as_ref()?.replicas.contains(id) => return None,
+            _ => (self.state.served.as_ref().is_some_and(|served| served.contains(id)), "the proxy of the mesh"),
+        };
+        let reason = self.state.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
+        (!is_ready).then(|| format!("waits for {what}{reason}"))
+    }
+}
+
+fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
+    Arc::new(book.filter(|book| book.is_published).map(|book| book.targets.clone()).unwrap_or_default())
+}
+
+impl AgentLoop {
+    /// Follows the mesh of the current plan, and updates the files of endpoints with it.
+    pub(super) fn plan_mesh(&mut self) {
+        let (Some(plan), home) = (self.generation.plan(), &self.launcher.home) else { return };
+        let firewall = self.firewall(&plan.address);
+        let book = plan.mesh.as_ref().map(|mesh| {
+            let book = self.mesh.book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
+            AddressBook { is_published: book.is_published || self.mesh.state.served.is_some(), ..book }
+        });
+        match &book {
+            _ if book == self.mesh.book => {}
+            Some(book) => {
+                book.write(&home.mesh_addresses());
+                // The proxy watches the folder from its start on.
+                let _ = access::ensure_listable_by_services(&home.mesh_endpoints());
+            }
+            None => self.mesh.state = MeshState::default(),
+        }
+        let proxy = plan.replicas.keys().find(|id| id.service == *Mesh::NAME);
+        self.mesh.planned = plan.mesh.as_deref().zip(book.as_ref()).map(|(mesh, book)| MeshInput {
+            config: self.mesh_config(plan, mesh, book),
+            zone: plan.zone.clone(),
+            replicas: plan.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
+            proxy: proxy.map(|id| (id.clone(), self.user_of(plan, id))),
+            firewall,
+            listeners: self.listeners(plan, mesh),
+            memory: proxy.and_then(|id| plan.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
+            is_closed: !mesh.permissive && book.is_published,
+        });
+        set(&self.mesh.published, published(book.as_ref()));
+        self.requirements.use_endpoints(plan, Arc::clone(&self.mesh.published.borrow()));
+        self.update_mesh();
+        if book.is_none() {
+            self.remove_mesh();
+        }
+        self.mesh.book = book;
+    }
+
+    /// Removes the rules, keys and addresses of the mesh, if the node has had one.
+    pub(super) fn remove_mesh(&mut self) {
+        let Some(book) = self.mesh.book.take() else { return };
+        if let (true, Ok(program)) = (book.is_redirected, self.launcher.drivers.host.tool("nft")) {
+            Firewall { program }.remove();
+        }
+        let _ = std::fs::remove_dir_all(self.launcher.home.mesh());
+        let _ = record::delete(&self.launcher.home.mesh_addresses());
+    }
+
+    /// Returns the firewall, if the node can have one. Nodes with a loopback address share their machine.
+    fn firewall(&self, address: &str) -> Option<Firewall> {
+        let host = &self.launcher.drivers.host;
+        let can = host.separates_users && !address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        Some(Firewall { program: can.then(|| host.tool("nft").ok())?? })
+    }
+
+    fn user_of(&self, plan: &NodePlan, id: &ReplicaId) -> Option<u32> {
+        self.launcher.accounts.user_of(&id.service, &plan.unit(id)?.unit, plan.replicas.get(id)?.volumes.as_ref())
+    }
+
+    fn listeners(&self, plan: &NodePlan, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
+        let mut listeners = BTreeMap::new();
+        for (id, replica) in &plan.replicas {
+            let is_guarded = match plan.unit(id).map(|planned| &planned.unit.run) {
+                Some(Run::Mesh {}) => true,
+                // These choose their users themselves.
+                Some(Run::Nixos { .. }) => false,
+                Some(Run::Container(container)) if container.host_network => false,
+                _ => mesh.members.contains_key(&id.service),
+            };
+            let user = is_guarded.then(|| self.user_of(plan, id)).flatten();
+            listeners.extend(replica.ports.values().filter_map(|port| Some((*port, user?))));
+        }
+        listeners
+    }
+
+    fn mesh_config(&self, plan: &NodePlan, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
+        let mut local: BTreeMap<ServiceName, LocalService> = BTreeMap::new();
+        let mut users: BTreeMap<u32, BTreeSet<&ServiceName>> = BTreeMap::new();
+        for (id, replica) in &plan.replicas {
+            if let Some(user) = self.user_of(plan, id) {
+                users.entry(user).or_default().insert(&id.service);
+            }
+            if mesh.involves(&id.service) {
+                let own = local.entry(id.service.clone()).or_default();
+                own.folders.insert(self.launcher.home.replica(id).root().to_owned());
+                if let Some(rules) = mesh.members.get(&id.service) {
+                    own.allow.clone_from(rules);
+                    own.ports.extend(replica.ports.iter().map(|(name, number)| (*number, name.clone())));
+                }
+            }
+        }
+        for (user, services) in users.into_iter().filter(|(_, services)| services.len() == 1) {
+            if let Some(own) = services.first().and_then(|service| local.get_mut(*service)) {
+                own.users.insert(user);
+            }
+        }
+        let (address, targets) = (plan.address.clone(), book.targets.clone());
+        MeshConfig {
+            address,
+            is_redirected: book.is_redirected,
+            report_only: mesh.report_only,
+            authorities: String::new(),
+            local,
+            targets,
+        }
+    }
+
+    /// Gives the keeper the planned mesh, with the replicas that are still ending and with the addresses of containers.
+    pub(super) fn update_mesh(&self) {
+        let Some((mut input, plan)) = self.mesh.planned.clone().zip(self.generation.plan()) else {
+            return set(&self.mesh.input, None);
+        };
+        let before = self.mesh.input.borrow().as_ref().map(|before| before.config.clone());
+        let config = &mut input.config;
+        let mut ports: BTreeSet<u16> =
+            plan.replicas.values().flat_map(|replica| replica.ports.values().copied()).collect();
+        for (id, run) in self.runs.iter().filter(|(_, run)| run.process.is_some()) {
+            let incarnation = &run.order.incarnation;
+            let is_ending = plan.replicas.get(id).is_none_or(|replica| replica.revision != incarnation.revision);
+            if let Some((before, known)) =
+                before.as_ref().and_then(|before| Some((before, before.local.get(&id.service)?)))
+                && is_ending
+            {
+                // It finishes its requests, for which it may have to call others.
+                let fresh = || LocalService {
+                    allow: known.allow.clone(),
+                    users: known.users.clone(),
+                    ..LocalService::default()
+                };
+                let own = config.local.entry(id.service.clone()).or_insert_with(fresh);
+                own.folders.insert(run.home.root().to_owned());
+                let kept = incarnation
+                    .ports
+                    .iter()
+                    .filter(|(_, number)| known.ports.contains_key(number) && ports.insert(**number));
+                own.ports.extend(kept.map(|(name, number)| (*number, name.clone())));
+                for (name, addresses) in &before.targets {
+                    config.targets.entry(name.clone()).or_insert_with(|| addresses.clone());
+                }
+            }
+            if let Some(own) = config.local.get_mut(&id.service).filter(|_| config.is_redirected) {
+                own.containers.extend(
+                    first_process_of_container(&run.order, &run.home).into_iter().flat_map(container_addresses),
+                );
+            }
+        }
+        set(&self.mesh.input, Some(input));
+    }
+
+    pub(super) fn on_mesh_changed(&mut self, state: MeshState) {
+        if self.mesh.planned.is_none() {
+            return;
+        }
+        self.mesh.state = state;
+        if self.mesh.state.served.is_some() && self.mesh.book.as_ref().is_some_and(|book| !book.is_published) {
+            self.plan_mesh();
+            self.schedule_file_check();
+        }
+        self.request_missing();
+    }
+
+    /// Returns the reason why the mesh does not do all that it should on this node.
+    pub(super) fn mesh_problem(&self) -> Option<String> {
+        let (plan, planned) = self.generation.plan().zip(self.mesh.planned.as_ref())?;
+        let is_shared = plan.address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let is_open = planned.is_closed && planned.firewall.is_none() && !is_shared;
+        let open = "the ports of services are open beside the mesh: closing them needs root and nft (Debian: apt install nftables)";
+        self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))
+    }
+}

@@ -1,0 +1,168 @@
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::fs;
+use std::io::{self, Seek as _, Write as _};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use icefield_spec::{Mesh, MeshConfig};
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::MeshInput;
+use super::addresses::REDIRECTED;
+use crate::driver::sandbox::{netlink, run_tool};
+
+/// The statements that delete the table `icefield_mesh` of a family, whether it exists or not.
+fn deletion(family: &str) -> String {
+    format!("table {family} icefield_mesh\ndelete table {family} icefield_mesh\n")
+}
+
+/// The tables of nftables for the mesh. Its methods block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Firewall {
+    /// The program `nft`.
+    pub(crate) program: PathBuf,
+}
+
+impl Firewall {
+    /// Replaces the tables in one step. `proxy` is the user of the proxy.
+    pub(super) fn apply(&self, input: &MeshInput, proxy: u32) -> io::Result<()> {
+        // A connection needs a route before the firewall sees it, and a node need not have a default one.
+        netlink::add_loopback_route(REDIRECTED.first, REDIRECTED.prefix)?;
+        self.run(&rules(input, proxy))?;
+        let Some(containers) = protected_containers(&input.config).filter(|_| input.is_closed) else {
+            // The kernel may have no tables for bridges, and then there is none to delete.
+            return self.run(&deletion("bridge")).or(Ok(()));
+        };
+        // Packets between two containers do not leave their bridge, so the other table does not see them.
+        self.run(&format!(
+            "{}table bridge icefield_mesh {{
+                chain between {{ type filter hook forward priority 0; ip daddr {containers} {OPENS} drop; }}
+            }}\n",
+            deletion("bridge")
+        ))
+    }
+
+    /// Deletes the tables.
+    pub(crate) fn remove(&self) {
+        let _ = self.run(&deletion("bridge"));
+        if let Err(error) = self.run(&deletion("inet")) {
+            tracing::warn!(%error, "the firewall keeps the rules of the mesh");
+        }
+    }
+
+    fn run(&self, rules: &str) -> io::Result<()> {
+        let mut file = fs::File::from(memfd_create("rules", MemfdFlags::CLOEXEC)?);
+        file.write_all(rules.as_bytes())?;
+        file.rewind()?;
+        run_tool(Command::new(&self.program).args(["-f", "-"]).stdin(file), Duration::from_secs(20))
+    }
+}
+
+/// The condition for the first packet of a connection. Those that are open already stay so.
+const OPENS: &str = "tcp flags & (syn | ack) == syn";
+
+fn rules(input: &MeshInput, proxy: u32) -> String {
+    let (config, is_closed, owners) = (&input.config, input.is_closed, owner_chains(input));
+    let (range, outbound) = (format!("{}/{}", REDIRECTED.first, REDIRECTED.prefix), Mesh::OUTBOUND_PORT);
+    let users = config.local.values().flat_map(|local| &local.users);
+    let users = set(users.filter_map(|user| Some(format!("{user} : {}", MeshConfig::address_of_user(*user)?))));
+    let divert =
+        users.map(|users| format!("ip daddr {range} meta l4proto tcp dnat ip to meta skuid map {users} : {outbound}"));
+    let divert = divert.unwrap_or_default();
+    let closed = config.local.values().filter(|_| is_closed);
+    let ports = set(closed.clone().flat_map(|local| local.ports.keys()).chain([&outbound])).unwrap_or_default();
+    let mut inside = String::new();
+    for local in closed {
+        let Some(ports) = set(local.ports.keys()) else { continue };
+        let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
+        inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
+    }
+    let containers = protected_containers(config).filter(|_| is_closed);
+    let containers = containers.map(|all| format!("ip daddr {all} {OPENS} reject with tcp reset")).unwrap_or_default();
+    // The filters come before all translation of addresses, which Podman uses for the ports of containers.
+    format!(
+        "{}table inet icefield_mesh {{
+            chain divert {{
+                type nat hook output priority -110
+                {divert}
+                ip daddr {range} meta l4proto tcp redirect to :{outbound}
+            }}
+            chain divert_containers {{
+                type nat hook prerouting priority -110
+                iifname \"podman*\" ip daddr {range} meta l4proto tcp redirect to :{outbound}
+                iifname \"cni-podman*\" ip daddr {range} meta l4proto tcp redirect to :{outbound}
+            }}
+            chain outside {{
+                type filter hook prerouting priority -150
+                iif lo accept
+                {OPENS} tcp dport {ports} fib daddr type local reject with tcp reset
+                {containers}
+            }}
+            chain inside {{
+                type filter hook output priority -150
+                tcp flags & (syn | ack) != syn accept
+                ip daddr {range} accept
+                meta skuid {{ 0, {proxy} }} accept
+                {inside}
+                {containers}
+            }}
+            {owners}
+        }}\n",
+        deletion("inet")
+    )
+}
+
+/// Returns the chains that keep one user from passing for another.
+fn owner_chains(input: &MeshInput) -> String {
+    let mut chains = String::new();
+    let users = input.config.local.values().flat_map(|local| &local.users);
+    let callers: Vec<_> = users.filter_map(|user| Some((user, MeshConfig::address_of_user(*user)?))).collect();
+    let pairs = set(callers.iter().map(|(user, address)| format!("{user} . {address}")));
+    if let Some((pairs, addresses)) = pairs.zip(set(callers.iter().map(|(_, address)| address))) {
+        // The kernel remembers the translation of a connection that was reset, and applies it to whoever uses the same port next.
+        chains += &format!(
+            "chain callers {{
+                type filter hook output priority 0
+                {OPENS} meta skuid . ip daddr {pairs} accept
+                {OPENS} ip daddr {addresses} tcp dport {} reject with tcp reset
+            }}\n",
+            Mesh::OUTBOUND_PORT
+        );
+    }
+    let pairs = set(input.listeners.iter().map(|(port, user)| format!("{port} . {user}")));
+    if let Some((pairs, ports)) = pairs.zip(set(input.listeners.keys())) {
+        // Anybody can listen at the port of a program that has just ended, but then cannot answer there.
+        chains += &format!(
+            "chain listeners {{
+                type filter hook output priority -150
+                tcp flags & (syn | ack) != syn | ack accept
+                meta skuid 0 accept
+                tcp sport . meta skuid {pairs} accept
+                tcp sport {ports} drop
+            }}\n"
+        );
+    }
+    chains
+}
+
+/// Returns the set of the containers that the mesh leads to.
+fn protected_containers(config: &MeshConfig) -> Option<String> {
+    set(config.local.values().filter(|local| !local.ports.is_empty()).flat_map(|local| &local.containers))
+}
+
+/// Writes a set; `None` if it is empty, which nftables refuses.
+fn set(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
+    let items: BTreeSet<String> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| format!("{{ {} }}", Vec::from_iter(items).join(", ")))
+}
+
+/// Returns the addresses in the network namespace of a container's process, except those for loopback.
+pub(crate) fn container_addresses(process: u32) -> BTreeSet<Ipv4Addr> {
+    let routes = fs::read_to_string(format!("/proc/{process}/net/fib_trie")).unwrap_or_default();
+    let own = routes.lines().zip(routes.lines().skip(1)).filter(|(_, kind)| kind.trim() == "/32 host LOCAL");
+    let addresses = own.filter_map(|(line, _)| line.rsplit(' ').next()?.parse::<Ipv4Addr>().ok());
+    addresses.filter(|address| !address.is_loopback()).take(8).collect()
+}

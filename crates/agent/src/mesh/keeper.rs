@@ -1,0 +1,245 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::operations::{IssueServiceCertificate, ReportDeniedCalls};
+use icefield_api::{DeniedCalls, Line, ServiceCertificateRequest};
+use icefield_client::Keyring;
+use icefield_pki::{Fingerprint, KeyPair, ServiceCredential};
+use icefield_plan::ReplicaId;
+use icefield_spec::{Bytes, DeniedCall, Gateway, MeshConfig, MeshReport, Name, ProxyConfig, Revision, ServiceName};
+use rustix::fs::{Mode, OFlags};
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+use super::Firewall;
+use crate::agent_loop::AgentEvent;
+use crate::data::{Access, Home};
+use crate::driver::Drivers;
+use crate::files::proxy_file;
+use crate::secrets::private;
+use crate::servers::Servers;
+use crate::time::since_1970;
+
+/// The memory that the proxy must have for each connection, in bytes. Refusing one is better than being killed with all.
+const CONNECTION: u64 = 64 << 10;
+/// The time after which the firewall gets its rules again. Reloading a machine's own rules often deletes all others.
+const REAPPLY: Duration = Duration::from_secs(10);
+/// The longest wait for a server.
+const ANSWER: Duration = Duration::from_secs(3);
+
+/// The mesh that a node is to have.
+#[derive(Clone, PartialEq)]
+pub(crate) struct MeshInput {
+    /// The configuration of the proxy, without certificates.
+    pub(crate) config: MeshConfig,
+    pub(crate) zone: Option<String>,
+    /// The replicas that it is made for.
+    pub(crate) replicas: BTreeSet<ReplicaId>,
+    /// The proxy's replica and its user, if it has one of its own.
+    pub(crate) proxy: Option<(ReplicaId, Option<u32>)>,
+    /// The firewall, if it redirects the connections.
+    pub(crate) firewall: Option<Firewall>,
+    /// The users that listen at the ports of the proxy and of the services, where they are known.
+    pub(crate) listeners: BTreeMap<u16, u32>,
+    /// The memory of the proxy.
+    pub(crate) memory: Bytes,
+    /// True if the firewall closes the ports of services.
+    pub(crate) is_closed: bool,
+}
+
+/// The progress of the mesh on this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct MeshState {
+    /// True if the proxy has a configuration to start with.
+    pub(crate) is_configured: bool,
+    /// The replicas whose connections the proxy can carry; `None` until it has reported.
+    pub(crate) served: Option<BTreeSet<ReplicaId>>,
+    pub(crate) problem: Option<String>,
+}
+
+/// The task that makes the proxy and the firewall follow the [`MeshInput`].
+pub(crate) struct MeshKeeper {
+    pub(crate) servers: Servers,
+    pub(crate) node: Name,
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) drivers: Arc<Drivers>,
+    pub(crate) secrets_on_disk: bool,
+    pub(crate) input: watch::Receiver<Option<MeshInput>>,
+}
+
+/// The things that the keeper has done so far.
+#[derive(Default)]
+struct Progress {
+    /// The certificate and key of each service, with the [`MeshKeeper::trust`] that the node had when it was issued.
+    credentials: BTreeMap<ServiceName, (String, Option<Revision>)>,
+    authorities: String,
+    /// The input that the firewall has, and since when.
+    applied: Option<(MeshInput, Instant)>,
+    reported: BTreeSet<DeniedCall>,
+    /// The reason why a certificate is missing or old, and the time of the next attempt.
+    refused: Option<(String, Instant)>,
+    state: MeshState,
+}
+
+impl MeshKeeper {
+    pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
+        let (mut progress, mut changed) = (Progress::resumed(&self.drivers.host.home, self.trust()), Instant::now());
+        loop {
+            let (input, before) = (self.input.borrow_and_update().clone(), progress.state.clone());
+            let Some(input) = input else {
+                if self.input.changed().await.is_err() {
+                    return;
+                }
+                progress.state = MeshState::default();
+                continue;
+            };
+            let configured = self.configure(&input, &mut progress).await;
+            let report = self.read_report(&input).unwrap_or_default();
+            let is_current = configured.as_ref().is_ok_and(|revision| report.config == Some(*revision));
+            if is_current {
+                let served = input.replicas.iter().filter(|id| progress.credentials.contains_key(&id.service));
+                progress.state.served = Some(served.cloned().collect());
+            }
+            let refused = progress.refused.as_ref().map(|(reason, _)| reason.clone());
+            progress.state.problem =
+                configured.err().or(refused).or(report.problem.map(|text| Line::from(text).into()));
+            if progress.state != before && events.send(AgentEvent::MeshChanged(progress.state.clone())).is_err() {
+                return;
+            }
+            if self.renew(&input, &mut progress).await {
+                changed = Instant::now();
+                continue;
+            }
+            self.report(report.denied, &mut progress).await;
+            // Replicas wait for the proxy's report, which follows a change within milliseconds.
+            let pause = if is_current || changed.elapsed() > REAPPLY { 1_000 } else { 25 };
+            if timeout(Duration::from_millis(pause), self.input.changed()).await.is_ok() {
+                changed = Instant::now();
+            }
+        }
+    }
+
+    /// Returns a value that changes with each step of a rotation of the authority.
+    fn trust(&self) -> Option<Revision> {
+        let content = self.keyring.as_ref()?.content();
+        let issuer: Option<Fingerprint> = content.credential.map(|own| own.chain().authority());
+        Some(Revision::of(&(content.bundle, issuer)))
+    }
+
+    /// Updates the proxy's file and the firewall. Returns the hash that the proxy will report.
+    async fn configure(&self, input: &MeshInput, progress: &mut Progress) -> Result<Revision, String> {
+        let (_, user) = input.proxy.as_ref().ok_or("the proxy of the mesh has no replica on this node")?;
+        progress.credentials.retain(|service, _| input.config.local.contains_key(service));
+        let mut mesh = MeshConfig { authorities: progress.authorities.clone(), ..input.config.clone() };
+        for (service, local) in &mut mesh.local {
+            local.credential = progress.credentials.get(service).map(|(pem, _)| pem.clone()).unwrap_or_default();
+        }
+        let revision = Revision::of(&mesh);
+        let connections = u32::try_from(input.memory.get() / CONNECTION).unwrap_or(u32::MAX);
+        let gateway = Arc::new(Gateway { connections, access_log: false, ..Gateway::default() });
+        let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
+        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh())
+            .map_err(|error| error.to_string())?;
+        if file.differs() {
+            private::open(&self.drivers.host.home, self.secrets_on_disk).map_err(|error| error.to_string())?;
+            file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))
+                .map_err(|error| error.to_string())?;
+        }
+        progress.state.is_configured = true;
+        let is_applied =
+            progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY);
+        if let Some(firewall) = input.firewall.clone().filter(|_| !is_applied) {
+            let (own, user) = (input.clone(), user.unwrap_or(0));
+            let applied = spawn_blocking(move || firewall.apply(&own, user)).await;
+            applied
+                .unwrap_or_else(|error| Err(error.into()))
+                .map_err(|error| format!("nft refuses the rules of the mesh: {error}"))?;
+            progress.applied = Some((input.clone(), Instant::now()));
+        }
+        Ok(revision)
+    }
+
+    /// Reads the proxy's report. Its user could put anything there.
+    fn read_report(&self, input: &MeshInput) -> Option<MeshReport> {
+        let path: PathBuf = self.drivers.host.home.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE);
+        let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        serde_json::from_reader(io::BufReader::new(File::from(file).take(1 << 20))).ok()
+    }
+
+    /// Gets the certificates that are missing or due. Returns true if there are new ones.
+    async fn renew(&self, input: &MeshInput, progress: &mut Progress) -> bool {
+        if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
+            return false;
+        }
+        let (trust, mut has_news) = (self.trust(), false);
+        let is_fresh = |(pem, issued_with): &(String, _)| {
+            *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > since_1970())
+        };
+        progress.refused = None;
+        // A service that has left the plan keeps its certificate while its last replica ends, and gets no other one.
+        for service in input.replicas.iter().map(|id| &id.service).collect::<BTreeSet<_>>() {
+            if progress.credentials.get(service).is_some_and(is_fresh) {
+                continue;
+            }
+            match timeout(ANSWER, self.issue(service)).await.unwrap_or_else(|_| Err("no server answers".into())) {
+                Ok((pem, authorities)) => {
+                    let credential = (pem, trust);
+                    // A node whose clock is far ahead would ask again at once, for ever.
+                    if !is_fresh(&credential) {
+                        progress.refused =
+                            Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY));
+                    }
+                    (progress.authorities, has_news) = (authorities, true);
+                    progress.credentials.insert(service.clone(), credential);
+                }
+                Err(error) => {
+                    let reason = format!("{service} gets no certificate for the mesh: {error}");
+                    progress.refused = Some((reason, Instant::now() + Duration::from_secs(1)));
+                    break;
+                }
+            }
+        }
+        has_news
+    }
+
+    /// Returns a new certificate with its key, and the authorities to trust.
+    async fn issue(&self, service: &ServiceName) -> Result<(String, String), Box<dyn std::error::Error + Send + Sync>> {
+        let key = KeyPair::generate()?;
+        let request = ServiceCertificateRequest { service: service.clone(), request: key.request()? };
+        let answer = self.servers.client().call(IssueServiceCertificate, [&self.node], &request).await?;
+        Ok((answer.certificate + &key.to_pem(), answer.bundle.to_pem()))
+    }
+
+    /// Tells the servers of the calls that they have not heard of.
+    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut Progress) {
+        progress.reported.retain(|call| denied.contains(call));
+        let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
+        let request = DeniedCalls { calls: new.take(DeniedCalls::MOST).collect() };
+        let client = self.servers.client();
+        if !request.calls.is_empty()
+            && let Ok(Ok(_)) = timeout(ANSWER, client.call(ReportDeniedCalls, [&self.node], &request)).await
+        {
+            progress.reported.extend(request.calls);
+        }
+    }
+}
+
+impl Progress {
+    /// Takes over the certificates of an earlier agent, so that its successor needs no server.
+    fn resumed(home: &Home, trust: Option<Revision>) -> Self {
+        let text = fs::read(home.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
+        let Some(mesh) = text.and_then(|text| serde_json::from_slice::<ProxyConfig>(&text).ok()?.mesh) else {
+            return Self::default();
+        };
+        let issued = mesh.local.into_iter().filter(|(_, local)| !local.credential.is_empty());
+        // The authority may have changed meanwhile, so with one they are renewed as soon as a server answers.
+        let unknown = trust.map(|_| Revision::of(&()));
+        let credentials = issued.map(|(service, local)| (service, (local.credential, unknown))).collect();
+        Self { credentials, authorities: mesh.authorities, ..Self::default() }
+    }
+}

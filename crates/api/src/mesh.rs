@@ -1,0 +1,38 @@
+use icefield_pki::{Bundle, SigningRequest};
+use icefield_spec::{DeniedCall, ServiceName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Asks for the certificate of a service that runs on the asking node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceCertificateRequest {
+    /// The service or job.
+    pub service: ServiceName,
+    /// The public key. The private one never leaves the node.
+    pub request: SigningRequest,
+}
+
+/// The certificate of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceCertificate {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The certificate, as PEM text.
+    pub certificate: String,
+    /// The authorities that the mesh trusts.
+    pub bundle: Bundle,
+}
+
+/// Calls to the services of a node that no rule of the mesh allows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeniedCalls {
+    /// The calls. Those beyond [`Self::MOST`] are ignored.
+    pub calls: Vec<DeniedCall>,
+}
+
+impl DeniedCalls {
+    /// The most calls in one request.
+    pub const MOST: usize = 20;
+}

@@ -1,0 +1,156 @@
+//! One route to the service through each proxy. All add the same headers and write no access log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_emit::EnvoyGateway;
+use icefield_lab::Hosts;
+use icefield_spec::{Backend, Gateway, GatewayTls, Port, ProxyConfig, Route, RouteAction};
+use serde::Serialize;
+
+use super::client::h2load;
+use super::quantile;
+use super::stand::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, nginx};
+use crate::{Common, Failure};
+
+/// The results of all proxies for one kind of load.
+#[derive(Debug, Serialize)]
+pub(super) struct Comparison {
+    load: &'static str,
+    /// The requests for each second of the proxy's processor time, at full load.
+    per_core: BTreeMap<&'static str, f64>,
+    /// The rate at which the latency is measured: 80 % of what the slowest proxy has reached.
+    rate: Option<f64>,
+    p99_ms: BTreeMap<&'static str, f64>,
+    to_envoy: f64,
+    to_haproxy: f64,
+    met: bool,
+}
+
+/// A proxy with its process, and its port for HTTP. The next one is for HTTPS.
+type Peer = (&'static str, u32, u16);
+
+pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<Vec<Comparison>, Failure> {
+    let mut stand = Stand::new(common)?;
+    let peers = start(&mut stand)?;
+    let loads = [
+        ("HTTP/1.1", "--h1 -c 64", false),
+        ("HTTP/1.1 with TLS", "--h1 -c 64", true),
+        ("HTTP/2 with TLS", "-c 16 -m 8", true),
+    ];
+    let mut all = Vec::new();
+    for (load, options, is_secure) in loads {
+        let run = |port, more: &str| {
+            h2load(&stand, &format!("{options} {more} -D {} {}", each.as_secs(), url(port, is_secure)))
+        };
+        let full = in_turns(&peers, rounds, |(_, pid, port)| per_core(*pid, || run(*port, "")))?;
+        let slowest = full.values().map(|[requests, _]| *requests).fold(f64::INFINITY, f64::min);
+        let (rate, clients) =
+            ((0.8 * slowest / each.as_secs_f64()).round(), if options.contains("--h1") { 64.0 } else { 16.0 });
+        let paced = in_turns(&peers, rounds, |(_, _, port)| {
+            let log = stand.write("times", "")?;
+            run(*port, &format!("--rps {} --log-file {log}", rate / clients))?;
+            let text = std::fs::read_to_string(log)?;
+            Ok([quantile(text.lines().filter_map(|line| line.rsplit('\t').next()?.parse().ok()), 0.99) / 1e3])
+        })?;
+        let p99_ms = paced.into_iter().map(|(name, [p99])| (name, p99)).collect();
+        all.push(Comparison { rate: Some(rate), p99_ms, ..Comparison::new(load, full) });
+    }
+    let handshakes = |port| (0..10).map(|_| h2load(&stand, &format!("--h1 -c 200 -n 200 {}", url(port, true)))).sum();
+    all.push(Comparison::new(
+        "TLS handshakes",
+        in_turns(&peers, rounds, |(_, pid, port)| per_core(*pid, || handshakes(*port)))?,
+    ));
+    Ok(all)
+}
+
+impl Comparison {
+    fn new(load: &'static str, full: BTreeMap<&'static str, [f64; 2]>) -> Self {
+        let per_core: BTreeMap<_, _> = full.into_iter().map(|(name, [_, per_core])| (name, per_core.round())).collect();
+        let [to_envoy, to_haproxy] =
+            ["envoy", "haproxy"].map(|peer| (per_core["icefield"] / per_core[peer] * 100.0).round() / 100.0);
+        Self {
+            load,
+            per_core,
+            rate: None,
+            p99_ms: BTreeMap::new(),
+            to_envoy,
+            to_haproxy,
+            met: to_envoy >= 1.2 && to_haproxy >= 0.8,
+        }
+    }
+}
+
+fn url(port: u16, is_secure: bool) -> String {
+    if is_secure { format!("https://127.0.0.1:{}/", port + 1) } else { format!("http://127.0.0.1:{port}/") }
+}
+
+/// Returns the number of requests that `load` has made, in all and for each second of a process's time.
+fn per_core(process: u32, load: impl FnOnce() -> Result<f64, Failure>) -> Result<[f64; 2], Failure> {
+    let (before, requests) = (cpu_seconds(&[process]), load()?);
+    Ok([requests, requests / (cpu_seconds(&[process]) - before)])
+}
+
+/// Measures each peer once a round, and returns its medians.
+fn in_turns<const N: usize>(
+    peers: &[Peer],
+    rounds: usize,
+    measure: impl Fn(&Peer) -> Result<[f64; N], Failure>,
+) -> Result<BTreeMap<&'static str, [f64; N]>, Failure> {
+    let mut all: BTreeMap<&str, Vec<[f64; N]>> = BTreeMap::new();
+    for peer in (0..rounds).flat_map(|_| peers) {
+        all.entry(peer.0).or_default().push(measure(peer)?);
+    }
+    Ok(all
+        .into_iter()
+        .map(|(name, own)| (name, std::array::from_fn(|at| quantile(own.iter().map(|one| one[at]), 0.5))))
+        .collect())
+}
+
+fn start(stand: &mut Stand) -> Result<[Peer; 4], Failure> {
+    let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
+                   -addext subjectAltName=DNS:localhost -keyout - -out -";
+    let pem = String::from_utf8(stand.command((CLIENT, 1), &Vec::from_iter(request.split(' '))).output()?.stdout)?;
+    let (certificate, service) =
+        (stand.write("secrets/site", &pem)?, format!("{}:{SERVICE_PORT}", Hosts::address(SERVICE)));
+    let gateway = Arc::new(Gateway {
+        routes: vec![Route::new(
+            "/*",
+            RouteAction::Forward(vec![Backend { service: "api".parse()?, port: None, weight: 1 }]),
+        )],
+        tls: Some(GatewayTls::Secrets { secrets: vec!["site".parse()?] }),
+        allow_http: true,
+        access_log: false,
+        ..Gateway::default()
+    });
+    let ports = [("http".parse()?, Port::Tcp(8_010)), ("https".parse()?, Port::Tcp(8_011))].into();
+    let endpoints = [("api".parse()?, vec![Stand::endpoint()?])].into();
+    let envoy = EnvoyGateway { gateway: &gateway, ports: &ports, address: [0; 4].into(), endpoints: &endpoints };
+    let envoy = stand.write("envoy.json", &envoy.static_config().to_string())?;
+    let haproxy = haproxy(&format!(
+        "listen site\nbind :8020\nbind :8021 ssl crt {certificate} alpn h2,http/1.1\noption forwardfor
+        http-request set-header x-forwarded-proto %[ssl_fc,iif(https,http)]\nhttp-request set-header x-forwarded-host %[req.hdr(host)]
+        server api {service}"
+    ));
+    let nginx = nginx(&format!(
+        "upstream api {{ server {service}; keepalive 256; keepalive_requests 100000000; }}
+        server {{
+            listen 8030 backlog=4096; listen 8031 ssl http2 backlog=4096;
+            ssl_certificate {certificate}; ssl_certificate_key {certificate}; ssl_protocols TLSv1.3;
+            location / {{
+                proxy_pass http://api; proxy_http_version 1.1; proxy_set_header Connection ''; proxy_set_header X-Forwarded-For $remote_addr;
+                proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Host $http_host;
+            }}
+        }}"
+    ));
+    let (haproxy, nginx) = (stand.write("haproxy.cfg", &haproxy)?, stand.write("nginx.conf", &nginx)?);
+    let own = ProxyConfig { gateway, secrets: [("site".parse()?, pem)].into(), ..ProxyConfig::default() };
+    let envoy = ["envoy", "--concurrency", "1", "--disable-hot-restart", "-l", "warn", "-c", &envoy];
+    Ok([
+        ("icefield", stand.start_proxy(CLIENT, &own, &[("http", 8_000), ("https", 8_001)])?, 8_000),
+        ("envoy", stand.start((CLIENT, 0), &envoy, 8_010)?, 8_010),
+        ("haproxy", stand.start((CLIENT, 0), &["haproxy", "-f", &haproxy], 8_020)?, 8_020),
+        ("nginx", stand.start((CLIENT, 0), &["nginx", "-e", "stderr", "-p", ".", "-c", &nginx], 8_030)?, 8_030),
+    ])
+}

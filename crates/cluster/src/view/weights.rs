@@ -1,0 +1,55 @@
+//! The shares of a service's requests that proxies send to its replicas.
+
+use icefield_api::{RolloutPhase, RolloutState};
+use icefield_plan::Endpoint;
+use icefield_spec::ServiceName;
+
+use crate::State;
+
+/// The weight of a replica with an even share.
+const EVEN: f64 = 10_000.0;
+/// The most that a replica gets, as a multiple of an even share.
+const HEADROOM: f64 = 2.0;
+
+/// Gives the endpoints of `service` their weights, if a rollout wants its canaries to have a certain share.
+pub(super) fn weigh(state: &State, service: &ServiceName, endpoints: &mut [Endpoint]) {
+    let percent = state.spec.as_ref().and_then(|spec| spec.services.get(service)?.update.traffic);
+    let Some((percent, record)) = percent.zip(state.services.get(service)) else { return };
+    let rollout = &record.rollout;
+    if rollout.state != RolloutState::Progressing || !matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held)
+    {
+        return;
+    }
+    let is_canary =
+        |endpoint: &Endpoint| rollout.advanced.contains(&endpoint.index) || rollout.surge.contains(&endpoint.index);
+    let canaries = endpoints.iter().filter(|endpoint| is_canary(endpoint)).count();
+    if canaries == 0 || canaries == endpoints.len() {
+        return;
+    }
+    let share = f64::from(percent.min(100)) / 100.0;
+    let (new, old) = (share / canaries as f64, (1.0 - share) / (endpoints.len() - canaries) as f64);
+    let wanted: Vec<f64> = endpoints.iter().map(|endpoint| if is_canary(endpoint) { new } else { old }).collect();
+    for (endpoint, weight) in endpoints.iter_mut().zip(bearable(&wanted)) {
+        endpoint.weight = Some(weight);
+    }
+}
+
+/// Returns the weights for `shares`, whose sum is 1. They move towards even ones until no replica gets more than it can carry.
+fn bearable(shares: &[f64]) -> impl Iterator<Item = u16> {
+    let loads = shares.iter().map(|share| share * shares.len() as f64);
+    let most = loads.clone().fold(HEADROOM, f64::max);
+    loads.map(move |load| (EVEN * (1.0 + (load - 1.0) * (HEADROOM - 1.0) / (most - 1.0))).round() as u16)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_replica_gets_more_than_twice_an_even_share() {
+        let weights = |shares: &[f64]| bearable(shares).collect::<Vec<_>>();
+        assert_eq!(weights(&[0.1, 0.45, 0.45]), [3_000, 13_500, 13_500]);
+        assert_eq!(weights(&[0.0, 1.0]), [0, 20_000]);
+        assert_eq!(weights(&[1.0, 0.0, 0.0]), [20_000, 5_000, 5_000]);
+    }
+}

@@ -1,0 +1,164 @@
+//! A gateway as resources of Envoy's API (version 3), in their JSON form. The same resources make a static file, and the answers of an
+//! xDS server.
+
+mod clusters;
+mod listeners;
+mod routes;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use icefield_plan::Endpoint;
+use icefield_spec::{Gateway, GatewayTls, IpRange, IpRules, Millis, Name, Port, RouteAuth, ServiceName, Spec};
+use serde_json::{Value, json};
+
+/// The name of the cluster by which Envoy reaches the xDS server.
+const XDS: &str = "icefield-xds";
+
+/// A gateway, and everything that its resources depend on.
+#[derive(Debug, Clone, Copy)]
+pub struct EnvoyGateway<'a> {
+    /// The routes, with the full names of their services.
+    pub gateway: &'a Gateway,
+    /// The gateway's ports.
+    pub ports: &'a BTreeMap<Name, Port>,
+    /// The address that Envoy listens at.
+    pub address: IpAddr,
+    /// The healthy replicas of services.
+    pub endpoints: &'a BTreeMap<ServiceName, Vec<Endpoint>>,
+}
+
+/// The resources of a gateway. Routes and endpoints are resources of their own, so changing them closes no connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EnvoyResources {
+    /// The `Listener`s.
+    pub listeners: Vec<Value>,
+    /// The `RouteConfiguration`s.
+    pub routes: Vec<Value>,
+    /// The `Cluster`s.
+    pub clusters: Vec<Value>,
+    /// The `ClusterLoadAssignment`s.
+    pub endpoints: Vec<Value>,
+}
+
+/// The way in which a resource gets those that it refers to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Inline,
+    Xds,
+}
+
+impl EnvoyGateway<'_> {
+    /// Returns a whole configuration for `envoy -c`, with the endpoints as they are now.
+    pub fn static_config(&self) -> Value {
+        let EnvoyResources { listeners, clusters, .. } = self.resources_for(Delivery::Inline);
+        json!({"static_resources": {"listeners": listeners, "clusters": clusters}})
+    }
+
+    /// Returns the resources for an xDS server.
+    pub fn resources(&self) -> EnvoyResources {
+        self.resources_for(Delivery::Xds)
+    }
+
+    /// Returns the configuration for `envoy -c` that gets everything from the xDS server at `server`.
+    pub fn bootstrap(server: SocketAddr) -> Value {
+        let endpoints =
+            json!([{"lb_endpoints": [{"endpoint": {"address": socket(&server.ip().to_string(), server.port())}}]}]);
+        let cluster = json!({"name": XDS, "load_assignment": {"cluster_name": XDS, "endpoints": endpoints}});
+        json!({
+            "node": {"id": "envoy", "cluster": "icefield"},
+            "dynamic_resources": {"lds_config": xds_source(), "cds_config": xds_source()},
+            "static_resources": {"clusters": [cluster]},
+        })
+    }
+
+    fn resources_for(&self, delivery: Delivery) -> EnvoyResources {
+        let (clusters, endpoints) = self.clusters(delivery);
+        let routes = [Gateway::HTTP, Gateway::HTTPS].into_iter().filter(|port| self.ports.contains_key(*port));
+        let routes = routes.map(|port| self.route_configuration(port)).collect();
+        EnvoyResources { listeners: self.listeners(delivery), routes, clusters, endpoints }
+    }
+
+    /// Returns what Envoy needs beside its configuration, and what it will not do as declared.
+    pub fn notes(&self, spec: &Spec) -> Vec<String> {
+        let gateway = self.gateway;
+        let files = self.certificate_files().into_iter();
+        let mut notes: Vec<String> =
+            files.map(|file| format!("Envoy reads a certificate and its key from {file}")).collect();
+        if matches!(gateway.tls, Some(GatewayTls::Acme(_) | GatewayTls::SelfSigned {})) {
+            notes.push("Envoy neither orders nor signs that certificate".into());
+        }
+        for route in &gateway.routes {
+            if let Some(RouteAuth::Basic { secret }) = &route.auth {
+                notes.push(format!("Envoy reads users from {}, as `htpasswd -s` writes them", secret_file(secret)));
+            }
+        }
+        if !gateway.trusted_proxies.is_empty() {
+            notes.push("trusted_proxies is left out: the client is whoever connects".into());
+        }
+        for (name, port) in self.ports {
+            if port.number().is_none() {
+                notes.push(format!("the port {name} is left out: Envoy needs a number, not dynamic()"));
+            } else if matches!(port, Port::Udp(_)) && self.udp_backend(name).is_none() {
+                notes.push(format!(
+                    "the port {name} is left out: for UDP, Envoy has neither weights nor allow and deny"
+                ));
+            }
+        }
+        let mut services =
+            gateway.services().into_iter().filter(|_| spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive));
+        if let Some(service) = services.find(|service| spec.mesh_member(service).is_some()) {
+            notes.push(format!(
+                "a strict mesh keeps Envoy from {service}; leave it out: mesh(exclude = [\"{service}\"])"
+            ));
+        }
+        notes.sort();
+        notes.dedup();
+        notes
+    }
+
+    fn certificate_files(&self) -> Vec<String> {
+        match &self.gateway.tls {
+            Some(GatewayTls::Secrets { secrets }) => secrets.iter().map(secret_file).collect(),
+            Some(_) => vec!["secrets/certificate".into()],
+            None => Vec::new(),
+        }
+    }
+}
+
+/// Returns the path of a secret, from Envoy's working folder. The cluster gives its secrets only to its nodes.
+fn secret_file(secret: &Name) -> String {
+    format!("secrets/{secret}")
+}
+
+/// Returns the source of resources that polls the xDS server. That holds a request until it has news.
+fn xds_source() -> Value {
+    let api = json!({"api_type": "REST", "cluster_names": [XDS], "refresh_delay": "0.02s", "request_timeout": "30s"});
+    json!({"api_config_source": api})
+}
+
+/// Returns `value` as the content of an `Any` of an extension.
+fn typed(extension: &str, mut value: Value) -> Value {
+    value["@type"] = format!("type.googleapis.com/envoy.extensions.{extension}").into();
+    value
+}
+
+fn socket(host: &str, port: u16) -> Value {
+    json!({"socket_address": {"address": host, "port_value": port}})
+}
+
+fn seconds(time: Millis) -> String {
+    format!("{}.{:03}s", time.get() / 1_000, time.get() % 1_000)
+}
+
+/// Returns the RBAC rules that admit the same clients.
+fn client_rules(rules: &IpRules) -> Value {
+    let among = |ranges: &[IpRange]| {
+        let one = |range: &IpRange| json!({"direct_remote_ip": {"address_prefix": range.network(), "prefix_len": range.prefix_len()}});
+        // A list must not be empty.
+        let ids: Vec<Value> = ranges.iter().map(one).chain([json!({"not_id": {"any": true}})]).collect();
+        json!({"or_ids": {"ids": ids}})
+    };
+    let ids = [rules.allow.as_deref().map_or(json!({"any": true}), among), json!({"not_id": among(&rules.deny)})];
+    json!({"policies": {"clients": {"permissions": [{"any": true}], "principals": [{"and_ids": {"ids": ids}}]}}})
+}

@@ -1,0 +1,197 @@
+//! The xDS server, in the variant of the protocol that is JSON over HTTP.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use clap::Args;
+use icefield_client::{Client, ClientError};
+use icefield_emit::{EnvoyGateway, EnvoyResources};
+use icefield_plan::Endpoint;
+use icefield_spec::{Revision, ServiceName, Spec};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::naming::full_name;
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::{connect, daemon, output};
+
+/// The longest time that a request is held without news. Envoy waits for 30 s.
+const HOLD: Duration = Duration::from_secs(20);
+/// The time between two looks at the routes. Endpoints are followed at once.
+const ROUTES: Duration = Duration::from_secs(2);
+/// The time that Envoy gets to learn of a cluster before a route leads to it, and to give up a route before its cluster goes.
+const LEAD: Duration = Duration::from_millis(500);
+
+/// Keeps an Envoy supplied with the routes of a gateway
+///
+/// Serves the gateway's routes and the healthy replicas of its services by xDS, until it is ended. Run it beside each Envoy. It needs
+/// the role viewer and serves no secrets, but it answers whoever reaches it. While no server answers, Envoy keeps what it has.
+#[derive(Debug, Args)]
+pub(crate) struct XdsArgs {
+    /// The gateway
+    gateway: ServiceName,
+    /// The address and port at which Envoy asks
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:18000")]
+    listen: SocketAddr,
+    /// The address at which Envoy listens for visitors
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
+    address: IpAddr,
+    /// Only print the configuration to start Envoy with
+    #[arg(long)]
+    bootstrap: bool,
+}
+
+/// The parts of a `DiscoveryRequest` that matter here.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DiscoveryRequest {
+    version_info: String,
+    resource_names: Vec<String>,
+    /// Envoy's reason for refusing the last answer.
+    error_detail: Option<Value>,
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, CommandError> {
+    if arguments.bootstrap {
+        return output::json(&EnvoyGateway::bootstrap(arguments.listen)).map(|()| 0);
+    }
+    let client = connect::require(cluster)?;
+    daemon::log_to_stderr();
+    connect::runtime()?.block_on(async {
+        let name = full_name(&client, &arguments.gateway).await?;
+        let spec = client.spec().await?.filter(|spec| spec.gateways().any(|(own, _)| *own == name));
+        let spec = spec.ok_or_else(|| CommandError::new(format!("there is no gateway {name}")))?;
+        let mut source =
+            Source { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None };
+        source.follow_endpoints().await?;
+        source
+            .gateway()
+            .into_iter()
+            .flat_map(|gateway| gateway.notes(&source.spec))
+            .for_each(|note| tracing::warn!("{note}"));
+        let listener = TcpListener::bind(arguments.listen).await;
+        let listener = listener
+            .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
+        let resources = watch::Sender::new(Arc::new(source.resources()));
+        let router = Router::new().route("/v3/{kind}", post(discover)).with_state(resources.subscribe());
+        output::line(&format!("the gateway {} is served by xDS at {}", source.name, listener.local_addr()?))?;
+        tokio::select! {
+            served = axum::serve(listener, router) => served?,
+            () = source.run(&resources) => {}
+            _ = daemon::shutdown_signal() => {}
+        }
+        Ok(0)
+    })
+}
+
+/// A gateway as the cluster has it.
+struct Source {
+    client: Client,
+    name: ServiceName,
+    address: IpAddr,
+    spec: Spec,
+    endpoints: BTreeMap<ServiceName, Vec<Endpoint>>,
+    mark: Option<icefield_api::EndpointMark>,
+}
+
+impl Source {
+    fn gateway(&self) -> Option<EnvoyGateway<'_>> {
+        let service = self.spec.services.get(&self.name)?;
+        let (gateway, ports) = (service.gateway.as_deref()?, &service.unit.ports);
+        Some(EnvoyGateway { gateway, ports, address: self.address, endpoints: &self.endpoints })
+    }
+
+    /// Returns its resources, which are none once it is no longer declared.
+    fn resources(&self) -> EnvoyResources {
+        self.gateway().map(|gateway| gateway.resources()).unwrap_or_default()
+    }
+
+    async fn follow_endpoints(&mut self) -> Result<(), ClientError> {
+        let changes = self.client.changed_endpoints(self.mark, ROUTES).await?;
+        self.endpoints.retain(|service, _| !changes.whole && !changes.gone.contains(service));
+        self.endpoints.extend(changes.services);
+        self.mark = Some(changes.mark);
+        Ok(())
+    }
+
+    async fn run(&mut self, served: &watch::Sender<Arc<EnvoyResources>>) {
+        let mut read = Instant::now();
+        loop {
+            let mut result = self.follow_endpoints().await;
+            if result.is_ok() && read.elapsed() >= ROUTES {
+                read = Instant::now();
+                result = self.client.spec().await.map(|spec| spec.into_iter().for_each(|spec| self.spec = spec));
+            }
+            if let Err(error) = result {
+                tracing::warn!("Envoy keeps what it has: {error}");
+                sleep(ROUTES).await;
+            }
+            let (old, new) = (Arc::clone(&served.borrow()), self.resources());
+            if old.clusters != new.clusters {
+                // Envoy asks for each kind by itself, so the order is made here: new clusters, routes, and then the end of old clusters.
+                let clusters = joined(&new.clusters, &old.clusters, "name");
+                let endpoints = joined(&new.endpoints, &old.endpoints, "cluster_name");
+                for routing in [&*old, &new] {
+                    served.send_replace(
+                        EnvoyResources { clusters: clusters.clone(), endpoints: endpoints.clone(), ..routing.clone() }
+                            .into(),
+                    );
+                    sleep(LEAD).await;
+                }
+            }
+            if *old != new {
+                served.send_replace(new.into());
+            }
+        }
+    }
+}
+
+/// Returns the `new` resources, and the `old` ones that have another name in the field `key`.
+fn joined(new: &[Value], old: &[Value], key: &str) -> Vec<Value> {
+    let by_name: BTreeMap<Option<&str>, &Value> = old.iter().chain(new).map(|one| (one[key].as_str(), one)).collect();
+    by_name.into_values().cloned().collect()
+}
+
+/// Answers a request once its resources have another version than Envoy has.
+async fn discover(
+    State(mut served): State<watch::Receiver<Arc<EnvoyResources>>>,
+    Path(kind): Path<String>,
+    Json(request): Json<DiscoveryRequest>,
+) -> Result<Json<Value>, StatusCode> {
+    let (of_kind, message, key): (fn(&EnvoyResources) -> &Vec<Value>, _, _) = match kind.as_str() {
+        "discovery:listeners" => (|all| &all.listeners, "listener.v3.Listener", "name"),
+        "discovery:routes" => (|all| &all.routes, "route.v3.RouteConfiguration", "name"),
+        "discovery:clusters" => (|all| &all.clusters, "cluster.v3.Cluster", "name"),
+        "discovery:endpoints" => (|all| &all.endpoints, "endpoint.v3.ClusterLoadAssignment", "cluster_name"),
+        _ => return Err(StatusCode::NOT_FOUND),
+    };
+    if let Some(reason) = &request.error_detail {
+        tracing::warn!("Envoy has refused {kind}: {:.500}", reason.to_string());
+    }
+    let type_url = format!("type.googleapis.com/envoy.config.{message}");
+    let is_wanted =
+        |one: &&Value| request.resource_names.is_empty() || request.resource_names.iter().any(|name| one[key] == *name);
+    let news = async {
+        loop {
+            let mut resources: Vec<Value> =
+                of_kind(&served.borrow_and_update()).iter().filter(is_wanted).cloned().collect();
+            let version = Revision::of(&resources).to_string();
+            if version != request.version_info {
+                resources.iter_mut().for_each(|one| one["@type"] = type_url.as_str().into());
+                return Some(json!({"version_info": version, "type_url": type_url, "resources": resources}));
+            }
+            served.changed().await.ok()?;
+        }
+    };
+    timeout(HOLD, news).await.ok().flatten().map(Json).ok_or(StatusCode::NOT_MODIFIED)
+}

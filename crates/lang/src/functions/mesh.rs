@@ -1,0 +1,165 @@
+use std::collections::BTreeSet;
+
+use icefield_spec::{
+    Allow, Bytes, Cpu, Health, Mesh, Millis, Name, Port, Probe, Run, Service, ServiceName, Unit, Update,
+};
+
+use super::objective::find_in_file;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::call_site::Location;
+use crate::declarations::{Declared, Origin};
+use crate::docs::{FunctionDoc, optional, positional, required};
+use crate::report::Report;
+use crate::session::Session;
+
+pub(crate) static MESH: Function = Function {
+    doc: FunctionDoc {
+        name: "mesh",
+        summary: "Encrypts the connections between services, and lets allow() say who may call whom. Its proxy runs on every node, as \
+                  the service mesh.",
+        parameters: &[
+            optional(
+                "mtls",
+                "\"permissive\"",
+                "\"strict\"",
+                "\"strict\" closes the ports of services for all but the mesh; \"permissive\" leaves them open.",
+            ),
+            optional(
+                "rules",
+                "\"report\"",
+                "\"enforce\"",
+                "\"enforce\" refuses a call that is not allowed; \"report\" only makes an event of it.",
+            ),
+            optional(
+                "namespaces",
+                "[\"bank\"]",
+                "[]",
+                "The namespaces whose services are in the mesh; by default all services.",
+            ),
+            optional("exclude", "[\"db\"]", "[]", "Services that stay outside. They can still call those inside."),
+            optional("cpu", "1", "\"50m\"", "The processor time that is reserved on each node."),
+            optional(
+                "memory",
+                "\"512MiB\"",
+                "\"256MiB\"",
+                "The memory on each node. Each connection needs 64 KiB of it.",
+            ),
+        ],
+        example: "mesh(mtls = \"strict\")",
+    },
+    call: |call| {
+        let mesh = Mesh {
+            permissive: call.field_or("mtls", false, |arg| arg.choice(&[("strict", false), ("permissive", true)])),
+            report_only: call.field_or("rules", false, |arg| arg.choice(&[("enforce", false), ("report", true)])),
+            namespaces: call
+                .field_or("namespaces", Vec::new(), |arg| arg.items(|item| item.name()))
+                .into_iter()
+                .collect(),
+            exclude: call
+                .field_or("exclude", Vec::new(), |arg| arg.items(|item| item.service_name()))
+                .into_iter()
+                .collect(),
+        };
+        let cpu = call.field_or("cpu", Cpu::from_millis(50), |arg| arg.cpu());
+        let memory = call.field_or("memory", Bytes::new(256 << 20), |arg| arg.bytes());
+        let ports = [(Mesh::NAME, Mesh::PORT), (Mesh::OUTBOUND, Mesh::OUTBOUND_PORT)];
+        let ports = ports.into_iter().filter_map(|(name, number)| Some((Name::new(name).ok()?, Port::Tcp(number))));
+        let name = Name::new(Mesh::NAME).ok();
+        let health = name.clone().map(|port| Health::new(Probe::Tcp { port }));
+        let unit =
+            Unit { ports: ports.collect(), health, drain: Millis::new(0), ..Unit::new(Run::Mesh {}, cpu, memory) };
+        let proxy = Service {
+            daemon: true,
+            // The other replicas of a node are of no use without it.
+            priority: *Service::PRIORITIES.end(),
+            update: Update { deadline: Update::default().deadline_for(&unit), ..Update::default() },
+            ..Service::new(0, unit)
+        };
+        let mut declarations = call.session.declarations.borrow_mut();
+        if declarations.spec.mesh.replace(Box::new(mesh)).is_some() {
+            let report = Report::new(Location::callee(&call.site), "mesh() was called already");
+            call.session.report(report.help("put all of it into one call".to_owned()));
+        } else {
+            declarations.insert(call, name, Declared::Service(Box::new(proxy)));
+        }
+        Outcome::Nothing
+    },
+};
+
+pub(crate) static ALLOW: Function = Function {
+    doc: FunctionDoc {
+        name: "allow",
+        summary: "Lets a service, job or gateway call a service of the mesh. A service with such rules refuses all other calls. One \
+                  without takes calls from its own namespace, and from services without a namespace.",
+        parameters: &[
+            positional("caller", "\"front\"", "The caller. One of another namespace is written like \"bank/web\"."),
+            required("to", "\"front\"", "A service of the same file."),
+            optional("port", "\"http\"", "None", "The only port that it may call."),
+            optional("methods", "[\"GET\"]", "None", "The only methods of HTTP that it may use."),
+            optional(
+                "paths",
+                "[\"/v1/*\"]",
+                "None",
+                "The only paths that it may ask for. /* at the end means all below.",
+            ),
+        ],
+        example: "mesh()\nservice(\"report\", run = exec([\"report\"]), uses = [\"front\"])\n\
+                  allow(\"report\", to = \"front\", methods = [\"GET\"], paths = [\"/v1/*\"])",
+    },
+    call: |call| {
+        let caller = call.field("caller", |arg| arg.service_name());
+        let to = call.field("to", |arg| Some((arg.service_name()?, arg.location())));
+        let port = call.field("port", |arg| arg.name());
+        let [methods, paths] = ["methods", "paths"].map(|name| call.field_or(name, Vec::new(), some_texts));
+        let mut declarations = call.session.declarations.borrow_mut();
+        if let Some((caller, (service, place))) = caller.zip(to)
+            && declarations.count(call)
+        {
+            let rule = Allow { caller, port, methods, paths };
+            declarations.rules.push(LooseRule { service, place, rule, origin: Origin::take(call) });
+        }
+        Outcome::Nothing
+    },
+};
+
+/// A rule whose service may not be declared yet.
+pub(crate) struct LooseRule {
+    service: ServiceName,
+    /// The place where its service is named.
+    place: Location,
+    rule: Allow,
+    origin: Origin,
+}
+
+/// Gives each rule to its service, and lets the proxy run on all machines.
+pub(crate) fn complete_mesh(session: &Session<'_>) {
+    /// The most rules that look through all services. A file with more must name their services in full.
+    const SEARCHES: usize = 2_000;
+    let declarations = &mut *session.declarations.borrow_mut();
+    let mut searches = 0;
+    for LooseRule { service, place, rule, origin } in std::mem::take(&mut declarations.rules) {
+        searches += usize::from(!declarations.spec.services.contains_key(&service));
+        if searches > SEARCHES {
+            let report = Report::new(place, format!("more than {SEARCHES} rules name a service without its namespace"));
+            return session.report(report.help("write it like \"shop/web\"".to_owned()));
+        }
+        let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };
+        declarations.spec.services.entry(full.clone()).and_modify(|service| service.allow.push(rule));
+        declarations.rule_origins.entry(full).or_default().push(origin);
+    }
+    let spec = &mut declarations.spec;
+    let machines = spec.nodes.values().map(|node| &node.machine).chain(spec.pools.values().map(|pool| &pool.machine));
+    if let Some(proxy) = spec.services.get_mut(Mesh::NAME).filter(|proxy| matches!(proxy.unit.run, Run::Mesh {})) {
+        let taints: BTreeSet<&String> = machines.flat_map(|machine| &machine.taints).collect();
+        proxy.rules.tolerate = taints.into_iter().cloned().collect();
+    }
+}
+
+/// Reads a list of texts. An empty one would look as if it allowed nothing.
+fn some_texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
+    match arg.items(|item| item.text())? {
+        texts if texts.is_empty() => arg.refuse("the list is empty", "leave it out to allow all".to_owned()),
+        texts => Some(texts),
+    }
+}

@@ -1,0 +1,121 @@
+//! The replicas of the services that a proxy leads to. They outlast a table, with their connections and their records.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use icefield_spec::{Backend, Name, ReplicaIndex, ServiceName, ServiceRef};
+use serde::Deserialize;
+
+use crate::balancer::{Balancer, Candidate};
+use crate::replica::Replica;
+
+/// An entry of a file of endpoints.
+#[derive(Deserialize)]
+struct Endpoint {
+    index: ReplicaIndex,
+    address: String,
+    ports: BTreeMap<Name, u16>,
+    zone: Option<String>,
+    weight: Option<u16>,
+}
+
+/// The address of a replica, and its [`Replica::tunnel`].
+type Key = (SocketAddr, Option<ServiceName>);
+
+#[derive(Default)]
+pub(crate) struct Directory {
+    endpoints: HashMap<ServiceName, Arc<[Endpoint]>>,
+    /// The services that had endpoints in the last table. Only beside those is a replica new.
+    established: BTreeSet<ServiceName>,
+    zone: Option<String>,
+    /// The addresses of nodes by their host names.
+    hosts: HashMap<String, Option<IpAddr>>,
+    replicas: HashMap<Key, Arc<Replica>>,
+    /// The replicas of the last table that the next one has not taken over so far.
+    former: HashMap<Key, Arc<Replica>>,
+    /// The balancers for the next table, which its routes share.
+    balancers: HashMap<(ServiceName, Option<Name>), Balancer>,
+}
+
+impl Directory {
+    /// Begins a new table: reads the endpoints of `services` in `folder`.
+    pub(crate) fn begin(&mut self, folder: &Path, services: &BTreeSet<&ServiceName>, zone: Option<&str>) {
+        self.endpoints.retain(|service, _| services.contains(service));
+        self.established =
+            self.endpoints.iter().filter(|(_, all)| !all.is_empty()).map(|(name, _)| name.clone()).collect();
+        for &service in services {
+            let path = folder.join(format!("{}.json", ServiceRef::from(service.clone()).file_name()));
+            // The agent deletes the file of a service a moment before the routes to it go, so the last list stays.
+            if let Some(endpoints) = fs::read(path).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
+                self.endpoints.insert(service.clone(), endpoints);
+            }
+        }
+        self.zone = zone.map(Into::into);
+        self.former = std::mem::take(&mut self.replicas);
+    }
+
+    /// Ends a table. Returns the replicas that are no longer listed.
+    pub(crate) fn finish(&mut self) -> impl Iterator<Item = Arc<Replica>> + use<> {
+        self.balancers.clear();
+        std::mem::take(&mut self.former).into_values()
+    }
+
+    /// Returns the balancer for a backend of a gateway.
+    pub(crate) fn balancer(&mut self, backend: &Backend) -> Balancer {
+        let key = (backend.service.clone(), backend.port.clone());
+        if let Some(known) = self.balancers.get(&key) {
+            return known.clone();
+        }
+        // All entries of a service whose requests the mesh balances have the same address.
+        let mut seen = BTreeSet::new();
+        let all = self.candidates(backend, false).into_iter().map(|(_, candidate)| candidate);
+        let balancer = Balancer::of(all.filter(|candidate| seen.insert(candidate.replica.address)));
+        self.balancers.entry(key).or_insert(balancer).clone()
+    }
+
+    /// Returns the healthy replicas of a backend, each with its index.
+    pub(crate) fn candidates(&mut self, backend: &Backend, is_tunnelled: bool) -> Vec<(ReplicaIndex, Candidate)> {
+        let endpoints = self.endpoints.get(&backend.service).cloned().unwrap_or_default();
+        let (tunnel, is_new) = (is_tunnelled.then_some(&backend.service), self.established.contains(&backend.service));
+        let candidate = |endpoint: &Endpoint| {
+            let replica = self.replica(&endpoint.address, *backend.port_of(&endpoint.ports)?, tunnel, is_new)?;
+            let is_near = self.zone.is_some() && endpoint.zone == self.zone;
+            Some((endpoint.index, Candidate { replica, weight: endpoint.weight.unwrap_or(1), is_near }))
+        };
+        endpoints.iter().filter_map(candidate).collect()
+    }
+
+    /// Returns the replica at a port of `host`; `None` if that name has no address.
+    pub(crate) fn replica(
+        &mut self,
+        host: &str,
+        port: u16,
+        tunnel: Option<&ServiceName>,
+        is_new: bool,
+    ) -> Option<Arc<Replica>> {
+        let address = host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| look_up(host)))?;
+        let known =
+            |key: &Key| self.former.remove(key).unwrap_or_else(|| Replica::new(key.0, key.1.clone(), is_new).into());
+        Some(Arc::clone(
+            self.replicas.entry((SocketAddr::new(address, port), tunnel.cloned())).or_insert_with_key(known),
+        ))
+    }
+
+    /// Looks up the host names again.
+    pub(crate) fn refresh_hosts(&mut self) {
+        self.hosts.iter_mut().for_each(|(name, address)| *address = look_up(name).or(*address));
+    }
+
+    /// See [`Replica::sweep`].
+    pub(crate) fn sweep(&self, now: Instant) {
+        self.replicas.values().for_each(|replica| replica.sweep(now));
+    }
+}
+
+fn look_up(name: &str) -> Option<IpAddr> {
+    Some((name, 0).to_socket_addrs().ok()?.next()?.ip())
+}

@@ -1,0 +1,73 @@
+//! The way of one request through a proxy of the mesh. Its headers stay as they are, except those about the connection.
+
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::header::{HOST, HeaderValue};
+use hyper::{Method, Request, Response, Uri, Version};
+
+use super::body::{Content, Upload};
+use super::connection::{Connection, Role};
+use super::refusal::Refusal;
+use super::upstream::{self, FAILURE, Upstream};
+use super::{headers, target};
+use crate::mesh::LAG;
+use crate::table::Table;
+
+/// Gets the answer to a request on a connection of the mesh.
+pub(super) async fn answer(
+    connection: &Arc<Connection>,
+    mut table: Arc<Table>,
+    mut request: Request<Incoming>,
+) -> Result<Response<Content>, Refusal> {
+    if let Role::Outbound { target, .. } = connection.role
+        && table.mesh.replicas_at(target).is_none()
+    {
+        // The caller may have heard of the first replica a moment before the proxy.
+        let listed = connection.proxy.table.until(|table| table.mesh.replicas_at(target).map(drop));
+        let _ = Box::pin(tokio::time::timeout(LAG / 4, listed)).await;
+        table = connection.proxy.table();
+    }
+    let mesh = &table.mesh;
+    let (balancer, caller) = match &connection.role {
+        Role::Outbound { caller, target } => {
+            let caller = caller.as_ref().and_then(|caller| mesh.identity(caller)).ok_or(Refusal::UnknownCaller)?;
+            (mesh.replicas_at(*target), Some(Arc::clone(caller)))
+        }
+        Role::Inbound(call) => {
+            let (method, path, replica) = (request.method().as_str(), request.uri().path(), call.replica(mesh));
+            if replica.is_some()
+                && !call.admits(&connection.proxy, mesh, (method, path), target::lenient_path(path).as_deref())
+            {
+                return Err(Refusal::Denied);
+            }
+            (replica, None)
+        }
+        Role::Gateway => (None, None),
+    };
+    let balancer = balancer.cloned().unwrap_or_default();
+    // A slow request must not keep an old table in memory.
+    drop(table);
+    let websocket = upstream::websocket(&mut request);
+    let (mut head, body) = request.into_parts();
+    let target =
+        head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned().ok_or(Refusal::Malformed)?;
+    headers::remove_hop_by_hop_of_request(&mut head.headers);
+    if let Some(authority) = head.uri.authority() {
+        headers::set(&mut head.headers, HOST, authority.as_str());
+    }
+    let (is_http2, body) = (head.version == Version::HTTP_2, Upload::new(body, u64::MAX, caller.is_some()));
+    let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
+    let request = upstream::request_for(head, Uri::from(target), body, is_http2)?;
+    match upstream.forward(connection, request, websocket).await {
+        // The caller's proxy decides if another replica gets the request.
+        Err(refusal @ (Refusal::Unreachable | Refusal::BadAnswer)) if caller.is_none() => {
+            // A replica that takes connections is there, even if it does not speak the caller's protocol.
+            let is_there = balancer.replicas().any(|replica| !replica.is_ejected());
+            let mut response = if is_there { Refusal::BadAnswer } else { refusal }.into_response();
+            response.headers_mut().insert(FAILURE, HeaderValue::from_static("true"));
+            Ok(response)
+        }
+        answer => answer,
+    }
+}

@@ -1,0 +1,125 @@
+//! The service that has opened a connection.
+//!
+//! Where the firewall redirects connections, it says so by the address that it chooses. Elsewhere the kernel tells the owner of the
+//! other socket: its user, and if all services have the same one, its process.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::{Arc, Mutex};
+
+use icefield_spec::MeshConfig;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::{Identities, Identity, LAG};
+use crate::lock;
+use crate::table::Table;
+use crate::worker::Proxy;
+
+/// The processes that have called lately, the last one first. The next connection is likely to be from one of them.
+static RECENT: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+
+/// Returns the service at the other end of `socket`; `None` if it is none of this node.
+pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Identity>> {
+    let v4 = |address: SocketAddr| match address.ip().to_canonical() {
+        IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, address.port())),
+        IpAddr::V6(_) => None,
+    };
+    let (own, peer) = (v4(socket.local_addr().ok()?)?, v4(socket.peer_addr().ok()?)?);
+    let identities = Arc::clone(&proxy.table().mesh.identities);
+    if !proxy.table().mesh.is_redirected {
+        return tokio::task::spawn_blocking(move || by_socket(&identities, own, peer)).await.ok()?;
+    }
+    if own.ip().is_loopback() {
+        let has_address = |user: &u32| MeshConfig::address_of_user(*user) == Some(*own.ip());
+        return only(&identities, |identity| identity.local.users.iter().any(has_address));
+    }
+    // The agent learns the address of a container only when that runs already.
+    let find = |table: &Table| only(&table.mesh.identities, |identity| identity.local.containers.contains(peer.ip()));
+    timeout(LAG, proxy.table.until(find)).await.ok()
+}
+
+/// Returns the service of which `condition` is true, unless it is true of several.
+fn only(identities: &Identities, condition: impl Fn(&Identity) -> bool) -> Option<Arc<Identity>> {
+    let mut found = identities.all.values().filter(|identity| condition(identity));
+    found.next().filter(|_| found.next().is_none()).cloned()
+}
+
+fn by_socket(identities: &Identities, own: SocketAddrV4, peer: SocketAddrV4) -> Option<Arc<Identity>> {
+    // A socket that was closed has no inode, and no user either.
+    let (user, inode) = socket_owner(peer, own).filter(|(_, inode)| *inode != 0)?;
+    only(identities, |identity| identity.local.users.contains(&user)).or_else(|| {
+        let ancestors = std::iter::successors(holder(inode), |process| parent(*process).filter(|parent| *parent > 1));
+        // The outermost one counts, because a replica chooses the arguments of its own processes.
+        ancestors.take(64).filter_map(|process| supervised_by(identities, process)).last()
+    })
+}
+
+/// Returns the user and the inode of the TCP socket from `source` to `target`; see sock_diag(7).
+fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)> {
+    const BY_FAMILY: u16 = 20;
+    let address = |address: SocketAddrV4| [&address.ip().octets()[..], &[0; 12]].concat();
+    let request = [
+        // `nlmsghdr`: length, type, `NLM_F_REQUEST`, sequence number and port.
+        &72_u32.to_ne_bytes()[..],
+        &BY_FAMILY.to_ne_bytes(),
+        &1_u16.to_ne_bytes(),
+        &[0; 8],
+        // `inet_diag_req_v2`: IPv4, TCP, all states, the two ends, any device, and no cookie.
+        &[2, 6, 0, 0, 255, 255, 255, 255],
+        &source.port().to_be_bytes(),
+        &target.port().to_be_bytes(),
+        &address(source),
+        &address(target),
+        &[0; 4],
+        &[255; 8],
+    ];
+    let kernel = rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        Some(netlink::SOCK_DIAG),
+    );
+    let (kernel, mut answer) = (kernel.ok()?, [0; 88]);
+    rustix::net::send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
+    rustix::net::recv(&kernel, &mut answer, RecvFlags::DONTWAIT).ok()?;
+    let number = |at: usize| u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]]);
+    // Without that connection, the kernel answers with a socket that listens at its port.
+    let is_found = answer[4..6] == BY_FAMILY.to_ne_bytes() && answer[22..24] == target.port().to_be_bytes();
+    is_found.then(|| (number(80), number(84)))
+}
+
+/// Returns a process that has the socket with this inode.
+fn holder(inode: u32) -> Option<u32> {
+    let link = format!("socket:[{inode}]");
+    let holds = |process: &u32| {
+        let mut files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+        files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link.as_str()))
+    };
+    let recent = lock(&RECENT).clone();
+    let found = recent.into_iter().find(holds).or_else(|| {
+        let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        // Young processes are the likelier ones.
+        all.collect::<Vec<u32>>().into_iter().rev().find(holds)
+    })?;
+    let mut recent = lock(&RECENT);
+    recent.retain(|process| *process != found);
+    recent.truncate(31);
+    recent.insert(0, found);
+    Some(found)
+}
+
+fn parent(process: u32) -> Option<u32> {
+    let status = fs::read(format!("/proc/{process}/stat")).ok()?;
+    String::from_utf8_lossy(&status).rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
+}
+
+/// Returns the service that a process is a shim of.
+fn supervised_by(identities: &Identities, process: u32) -> Option<Arc<Identity>> {
+    let line = fs::read(format!("/proc/{process}/cmdline")).ok()?;
+    let is_argument =
+        |folder: &std::path::PathBuf| line.split(|byte| *byte == 0).any(|word| word == folder.as_os_str().as_bytes());
+    only(identities, |identity| identity.local.folders.iter().any(is_argument))
+}

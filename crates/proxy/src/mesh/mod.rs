@@ -1,0 +1,21 @@
+//! The mesh: a replica calls an address of its own node (`outbound`), whose proxy opens a `tunnel` to the proxy on the node of the called
+//! replica (`inbound`).
+//!
+//! The first proxy finds out who calls (`caller`), and shows that service's certificate. The second one applies the rules. Each of them
+//! reads HTTP only if it has to: to choose a replica for each request, or to check methods and paths.
+
+mod caller;
+mod inbound;
+mod outbound;
+mod report;
+mod table;
+mod tunnel;
+
+pub(crate) use inbound::{InboundCall, serve_inbound};
+pub(crate) use outbound::{dialled_address, serve_outbound};
+pub(crate) use report::{Denials, follow_table};
+pub(crate) use table::{Identities, Identity, MeshTable};
+pub(crate) use tunnel::{NotConnected, open_tunnel};
+
+/// The longest wait for a table with something that the agent is about to tell.
+pub(crate) const LAG: std::time::Duration = std::time::Duration::from_secs(2);

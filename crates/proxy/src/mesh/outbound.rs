@@ -1,0 +1,69 @@
+//! The connections that the replicas of this node open.
+
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::tunnel::{allow_pauses, relay, reset};
+use super::{Identity, LAG, MeshTable, NotConnected, caller, open_tunnel};
+use crate::balancer::ATTEMPTS;
+use crate::http::{self, Role};
+use crate::limits::Slot;
+use crate::replica::Load;
+use crate::table::Table;
+use crate::worker::Proxy;
+
+/// Returns the address of the mesh that a program has connected to; `None` if it is no such address.
+pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<SocketAddrV4> {
+    let address = match socket.local_addr().ok()? {
+        _ if mesh.is_redirected => rustix::net::sockopt::ip_original_dst(socket).ok()?,
+        SocketAddr::V4(address) => address,
+        SocketAddr::V6(_) => return None,
+    };
+    mesh.is_balanced(address).map(|_| address)
+}
+
+/// Leads a connection to the replica or the replicas that `target` stands for.
+pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, mut socket: TcpStream, target: SocketAddrV4, slot: Slot) {
+    let caller = caller::identify(&proxy, &socket).await;
+    if caller.is_none()
+        && let Some(service) = proxy.table().mesh.service_at(target)
+    {
+        proxy.denials.add_stranger(service);
+    }
+    allow_pauses(&socket);
+    if proxy.table().mesh.is_balanced(target) == Some(true) {
+        let role = Role::Outbound { caller: caller.map(|caller| caller.name.clone()), target };
+        return Box::pin(http::serve_plain(proxy, socket, slot, role)).await;
+    }
+    let Some(caller) = caller else { return reset(&socket) };
+    let Some((load, mut tunnel)) = Box::pin(connect(&proxy, &caller, target)).await else { return reset(&socket) };
+    // A long connection must not keep old certificates in memory.
+    drop(caller);
+    allow_pauses(tunnel.get_ref().0);
+    relay(&mut socket, &mut tunnel, async { *load.0.vanished.wait().await }).await;
+}
+
+async fn connect(
+    proxy: &Proxy,
+    caller: &Identity,
+    target: SocketAddrV4,
+) -> Option<(Load, tokio_rustls::client::TlsStream<TcpStream>)> {
+    let mut tried = Vec::new();
+    while tried.len() < ATTEMPTS {
+        let pick = |table: &Table| match table.mesh.replicas_at(target) {
+            Some(any) => any.pick(&tried, Instant::now()),
+            None => table.mesh.replica_at(target).map(Load::of),
+        };
+        let load = timeout(LAG, proxy.table.until(pick)).await.ok().filter(|load| !tried.contains(&load.0.address))?;
+        match open_tunnel(&load.0, caller).await {
+            Ok(tunnel) => return Some((load, tunnel)),
+            Err(NotConnected::Denied) => return None,
+            Err(NotConnected::Unreachable) => tried.push(load.0.address),
+        }
+    }
+    None
+}

@@ -1,0 +1,122 @@
+//! The proxy's answer to its configuration: the sockets that it opens for it, and the file that tells the agent.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddrV4;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use icefield_spec::{DeniedCall, Mesh, MeshReport, ServiceName};
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::listener::ListeningPort;
+use crate::lock;
+use crate::worker::{Proxy, accept};
+
+/// The time for which the same call is not reported again.
+const QUIET: Duration = Duration::from_secs(600);
+/// The most calls that are reported within that time, in all and of one caller to one service.
+const MOST: (usize, usize) = (500, 10);
+
+/// The calls that no rule has allowed lately.
+#[derive(Default)]
+pub(crate) struct Denials {
+    calls: Mutex<VecDeque<(Instant, DeniedCall)>>,
+    changed: Notify,
+    /// The time of the last line about a caller that is no service.
+    stranger: Mutex<Option<Instant>>,
+}
+
+impl Denials {
+    pub(super) fn add(&self, call: DeniedCall, report_only: bool) {
+        let mut calls = self.recent();
+        calls.retain(|(_, known)| known.service != call.service || known.under == call.under);
+        let mut alike =
+            calls.iter().filter(|(_, known)| known.rule.caller == call.rule.caller && known.service == call.service);
+        if calls.len() < MOST.0 && alike.clone().count() < MOST.1 && alike.all(|(_, known)| *known != call) {
+            tracing::warn!("{}: {}", call.service, call.advice(report_only));
+            calls.push_back((Instant::now(), call));
+            self.changed.notify_one();
+        }
+    }
+
+    pub(super) fn add_stranger(&self, target: &ServiceName) {
+        let mut last = lock(&self.stranger);
+        if last.is_none_or(|last| last.elapsed() > Duration::from_secs(10)) {
+            *last = Some(Instant::now());
+            tracing::warn!(
+                "a call to {target} was refused: it is from no replica that names a service of the mesh in `uses`"
+            );
+        }
+    }
+
+    fn recent(&self) -> std::sync::MutexGuard<'_, VecDeque<(Instant, DeniedCall)>> {
+        let mut calls = lock(&self.calls);
+        while calls.pop_front_if(|(at, _)| at.elapsed() > QUIET).is_some() {}
+        calls
+    }
+}
+
+/// Listens at the addresses of each table, and then writes the report.
+pub(crate) async fn follow_table(proxy: Arc<Proxy>) {
+    let (mut changes, mut tasks) = (proxy.table.changes(), JoinSet::new());
+    let (mut open, mut written) = (BTreeMap::<SocketAddrV4, AbortHandle>::new(), None);
+    loop {
+        let table = proxy.table();
+        let wanted = table.mesh.listening_addresses();
+        open.extract_if(.., |address, _| !wanted.contains(address)).for_each(|(_, task)| task.abort());
+        while tasks.try_join_next().is_some() {}
+        let mut problem = None;
+        for address in wanted {
+            let listen = || TcpListener::from_std(ListeningPort::shared(address.into())?.into());
+            match (!open.contains_key(&address)).then(listen) {
+                Some(Ok(socket)) => {
+                    drop(open.insert(address, tasks.spawn(accept(Arc::clone(&proxy), Mesh::OUTBOUND.into(), socket))))
+                }
+                Some(Err(error)) => problem = Some(format!("the mesh cannot listen at {address}: {error}")),
+                None => {}
+            }
+        }
+        let denied = proxy.denials.recent().iter().map(|(_, call)| call.clone()).collect();
+        let report = MeshReport { config: table.mesh.identities.config, problem, denied };
+        drop(table);
+        if written.as_ref() != Some(&report) {
+            written = write(&report)
+                .inspect_err(|error| tracing::warn!("the agent cannot be told: {error}"))
+                .ok()
+                .map(|()| report);
+        }
+        tokio::select! {
+            _ = changes.changed() => {}
+            () = proxy.denials.changed.notified() => {}
+        }
+    }
+}
+
+fn write(report: &MeshReport) -> io::Result<()> {
+    // For a moment, two workers run.
+    let draft = format!("{}.{}", MeshReport::FILE, std::process::id());
+    fs::write(&draft, serde_json::to_vec(report)?)?;
+    fs::rename(draft, MeshReport::FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::{Allow, Revision};
+
+    use super::*;
+
+    #[test]
+    fn a_flood_hides_no_other_caller_and_new_rules_begin_anew() {
+        let denials = Denials::default();
+        let deny = |caller: &str, path: u32, rules: u8| {
+            let rule = Allow { paths: vec![format!("/{path}")], ..Allow::everything(caller.parse().unwrap()) };
+            denials.add(DeniedCall { service: "api".parse().unwrap(), rule, under: Revision::of(&rules) }, false);
+            denials.recent().len()
+        };
+        assert_eq!((0..1_000).map(|path| deny("noisy", path, 1)).max(), Some(MOST.1));
+        assert_eq!([deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)], [MOST.1 + 1, MOST.1 + 1, 1]);
+    }
+}

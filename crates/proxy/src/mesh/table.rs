@@ -1,0 +1,138 @@
+//! The settings of the mesh in the form that connections use.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use icefield_pki::{Bundle, ServiceCredential};
+use icefield_spec::{Backend, LocalService, MeshAddresses, MeshConfig, ProxyConfig, Revision, ServiceName};
+use rustls::{ClientConfig, ServerConfig};
+
+use crate::balancer::{Balancer, Candidate};
+use crate::directory::Directory;
+use crate::replica::Replica;
+
+/// The services of this node that have a certificate.
+#[derive(Default)]
+pub(crate) struct Identities {
+    pub(super) all: HashMap<ServiceName, Arc<Identity>>,
+    /// The hash of the configuration that they are from.
+    pub(super) config: Option<Revision>,
+}
+
+/// A service of this node, with the means to prove that.
+pub(crate) struct Identity {
+    pub(crate) name: ServiceName,
+    pub(super) local: LocalService,
+    /// See [`icefield_spec::DeniedCall::under`].
+    pub(super) rules: Revision,
+    pub(super) client: Arc<ClientConfig>,
+    pub(super) server: Arc<ServerConfig>,
+}
+
+#[derive(Default)]
+pub(crate) struct MeshTable {
+    pub(super) identities: Arc<Identities>,
+    pub(super) is_redirected: bool,
+    pub(super) report_only: bool,
+    /// The replicas of this node, by the number of their port.
+    pub(super) own_replicas: HashMap<u16, Balancer>,
+    /// The services that are called, by their first address.
+    targets: BTreeMap<Ipv4Addr, Target>,
+}
+
+struct Target {
+    service: ServiceName,
+    addresses: MeshAddresses,
+    /// The replicas, by the port that stands for theirs.
+    ports: BTreeMap<u16, Replicas>,
+}
+
+struct Replicas {
+    any: Balancer,
+    /// Each one alone, by its address.
+    single: BTreeMap<Ipv4Addr, Arc<Replica>>,
+}
+
+impl Identities {
+    /// Reads the certificates of `config`.
+    pub(crate) fn of(config: &ProxyConfig) -> Self {
+        let Some(mesh) = &config.mesh else { return Self::default() };
+        let bundle = Bundle::from_pem(&mesh.authorities).ok();
+        let identity = |(name, local): (&ServiceName, &LocalService)| {
+            let (bundle, credential) = (bundle.as_ref()?, ServiceCredential::from_pem(&local.credential).ok()?);
+            let rules = Revision::of(&(mesh.report_only, &local.allow));
+            let (client, server) = (credential.client_config(bundle), credential.server_config(bundle));
+            Some((name.clone(), Arc::new(Identity { name: name.clone(), local: local.clone(), rules, client, server })))
+        };
+        Self { all: mesh.local.iter().filter_map(identity).collect(), config: Some(Revision::of(mesh)) }
+    }
+}
+
+impl MeshTable {
+    pub(crate) fn new(config: &MeshConfig, identities: Arc<Identities>, directory: &mut Directory) -> Self {
+        let own = config.local.values().flat_map(|local| local.ports.keys()).filter_map(|port| {
+            let replica = directory.replica(&config.address, *port, None, false)?;
+            Some((*port, Balancer::of([Candidate { replica, weight: 1, is_near: true }])))
+        });
+        let own_replicas = own.collect();
+        let target = |(service, addresses): (&ServiceName, &MeshAddresses)| {
+            let ports = addresses.ports.iter().map(|(name, number)| {
+                let backend = Backend { service: service.clone(), port: Some(name.clone()), weight: 1 };
+                let all = directory.candidates(&backend, true);
+                let single = all.iter().map(|(index, one)| (addresses.of(*index), Arc::clone(&one.replica))).collect();
+                (*number, Replicas { single, any: Balancer::of(all.into_iter().map(|(_, one)| one)) })
+            });
+            (addresses.first, Target { service: service.clone(), addresses: addresses.clone(), ports: ports.collect() })
+        };
+        let targets = config.targets.iter().map(target).collect();
+        Self { identities, is_redirected: config.is_redirected, report_only: config.report_only, own_replicas, targets }
+    }
+
+    pub(crate) fn identity(&self, service: &ServiceName) -> Option<&Arc<Identity>> {
+        self.identities.all.get(service)
+    }
+
+    fn find(&self, address: SocketAddrV4) -> Option<(&MeshAddresses, &Replicas)> {
+        let (first, target) = self.targets.range(..=*address.ip()).next_back()?;
+        let is_own = address.ip().to_bits() - first.to_bits() <= target.addresses.replicas;
+        is_own.then_some((&target.addresses, target.ports.get(&address.port())?))
+    }
+
+    /// Returns the service that an address of the mesh stands for.
+    pub(super) fn service_at(&self, address: SocketAddrV4) -> Option<&ServiceName> {
+        self.targets.range(..=*address.ip()).next_back().map(|(_, target)| &target.service)
+    }
+
+    /// Returns true if the requests for an address are balanced; `None` if it stands for no service.
+    pub(super) fn is_balanced(&self, address: SocketAddrV4) -> Option<bool> {
+        self.find(address).map(|(addresses, _)| addresses.is_balanced)
+    }
+
+    /// Returns the replicas that an address leads to; `None` if there are none.
+    pub(crate) fn replicas_at(&self, address: SocketAddrV4) -> Option<&Balancer> {
+        let (addresses, replicas) = self.find(address)?;
+        (*address.ip() == addresses.first && !replicas.single.is_empty()).then_some(&replicas.any)
+    }
+
+    /// Returns the one replica that has an address of its own.
+    pub(super) fn replica_at(&self, address: SocketAddrV4) -> Option<&Arc<Replica>> {
+        self.find(address)?.1.single.get(address.ip())
+    }
+
+    /// Returns the addresses that the proxy must listen at by itself.
+    pub(super) fn listening_addresses(&self) -> BTreeSet<SocketAddrV4> {
+        /// The addresses beyond those in use. A program may hear of a new replica a moment before the proxy does.
+        const SPARE: u32 = 2;
+        let mut all = BTreeSet::new();
+        for Target { addresses, ports, .. } in self.targets.values().filter(|_| !self.is_redirected) {
+            let first = addresses.first.to_bits();
+            for (port, replicas) in ports {
+                let used = replicas.single.keys().next_back().map_or(0, |last| last.to_bits() - first);
+                let count = if addresses.is_balanced { 0 } else { (used + SPARE).min(addresses.replicas) };
+                all.extend((first..=first + count).map(|address| SocketAddrV4::new(address.into(), *port)));
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,155 @@
+//! The recent behaviour of one replica: its latency, its failures, and the retries that it may still cause.
+
+use std::time::{Duration, Instant};
+
+/// The time in seconds after which a peak of the latency has decayed to 37 %.
+const DECAY: f32 = 2.0;
+/// The time in seconds after which a higher latency has become the usual one.
+const HABIT: f32 = 300.0;
+/// The latency in seconds below which differences are noise.
+const NOISE: f32 = 0.001;
+/// The latency that a failure counts as. Otherwise a replica that fails fast would attract all requests.
+const PENALTY: f32 = 0.1;
+/// The number of failures in a row that make an outlier.
+const FAILURES: u32 = 5;
+/// The first and the longest ejection. Each one without a success in between is twice as long as the last.
+const EJECTION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The time in which a new replica rises to its full share.
+const SLOW_START: Duration = Duration::from_secs(15);
+/// The retries that each request earns, those that each second earns, and the most that can be saved up.
+const BUDGET: (f32, f32, f32) = (0.2, 10.0, 200.0);
+
+pub(crate) struct Record {
+    /// The peak EWMA of the latency (as in Finagle): it jumps up at once, and decays with time. All latencies are in seconds.
+    peak: f32,
+    measured: Instant,
+    /// The average of the last few latencies, and its value without overload; `None` before the first answer.
+    averages: Option<(f32, f32)>,
+    failures: u32,
+    next_ejection: Duration,
+    pub(crate) ejected_until: Option<Instant>,
+    /// The time at which it appeared, unless it was there when the proxy started.
+    appeared: Option<Instant>,
+    retries: f32,
+    refilled: Instant,
+}
+
+impl Record {
+    pub(crate) fn new(now: Instant, is_new: bool) -> Self {
+        Self {
+            peak: 0.0,
+            measured: now,
+            averages: None,
+            failures: 0,
+            next_ejection: EJECTION.0,
+            ejected_until: None,
+            appeared: is_new.then_some(now),
+            retries: BUDGET.2,
+            refilled: now,
+        }
+    }
+
+    /// Returns the expected latency in seconds.
+    pub(crate) fn latency(&self, now: Instant) -> f32 {
+        self.peak * self.remembered(now) + NOISE
+    }
+
+    fn remembered(&self, now: Instant) -> f32 {
+        (-now.saturating_duration_since(self.measured).as_secs_f32() / DECAY).exp()
+    }
+
+    /// Returns the part of its share that it can take, from 0.1 to 1.
+    pub(crate) fn warmth(&self, now: Instant) -> f32 {
+        let age = |appeared| now.saturating_duration_since(appeared).div_duration_f32(SLOW_START);
+        self.appeared.map_or(1.0, age).clamp(0.1, 1.0)
+    }
+
+    /// Returns the part of its requests that should go to another zone: none until it takes twice as long as usual.
+    pub(crate) fn excess(&self) -> f32 {
+        self.averages.map_or(0.0, |(recent, usual)| (1.0 - (2.0 * usual + NOISE) / recent).max(0.0))
+    }
+
+    pub(crate) fn add_success(&mut self, latency: Duration, now: Instant) {
+        let (latency, pause) = (latency.as_secs_f32(), now.saturating_duration_since(self.measured).as_secs_f32());
+        let (recent, usual) = self.averages.unwrap_or((latency, latency));
+        let recent = recent + (latency - recent) / 16.0;
+        self.averages = Some((recent, recent.min(usual + (recent - usual) * (pause / HABIT).min(1.0))));
+        (self.failures, self.next_ejection) = (0, EJECTION.0);
+        self.add_latency(latency, now);
+    }
+
+    /// Records a failure. Returns true if the replica is an outlier now.
+    pub(crate) fn add_failure(&mut self, latency: Duration, now: Instant) -> bool {
+        self.add_latency(latency.as_secs_f32().max(PENALTY), now);
+        self.failures = self.failures.saturating_add(1);
+        self.failures >= FAILURES
+    }
+
+    /// Records a request that was given up. That is no failure, because a client can give up as early as it likes.
+    pub(crate) fn add_abandoned(&mut self, waited: Duration, now: Instant) {
+        self.add_latency(waited.as_secs_f32().max(self.latency(now) - NOISE), now);
+    }
+
+    fn add_latency(&mut self, latency: f32, now: Instant) {
+        self.peak = latency.max(latency + (self.peak - latency) * self.remembered(now));
+        self.measured = now;
+        self.retries = (self.retries + BUDGET.0).min(BUDGET.2);
+    }
+
+    /// Starts an ejection. Returns false if there is one already.
+    pub(crate) fn eject(&mut self, now: Instant) -> bool {
+        let is_first = self.ejected_until.is_none();
+        if is_first {
+            self.ejected_until = Some(now + self.next_ejection);
+            self.next_ejection = (self.next_ejection * 2).min(EJECTION.1);
+        }
+        is_first
+    }
+
+    /// True if a request that has failed here may be repeated. The budget keeps retries from multiplying an overload.
+    pub(crate) fn take_retry(&mut self, now: Instant) -> bool {
+        let pause = now.saturating_duration_since(std::mem::replace(&mut self.refilled, now));
+        self.retries = (self.retries + BUDGET.1 * pause.as_secs_f32()).min(BUDGET.2);
+        let may = self.retries >= 1.0;
+        self.retries -= f32::from(u8::from(may));
+        may
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn a_peak_counts_at_once_and_is_forgotten_with_time() {
+        let start = Instant::now();
+        let mut record = Record::new(start, false);
+        record.add_success(500 * MS, start);
+        record.add_success(MS, start + MS);
+        assert!(record.latency(start + MS) > 0.49 && record.latency(start + 20_000 * MS) < 0.002);
+    }
+
+    #[test]
+    fn each_ejection_without_a_success_is_twice_as_long() {
+        let now = Instant::now();
+        let mut record = Record::new(now, false);
+        assert_eq!([0; 6].map(|_| record.add_failure(MS, now)), [false, false, false, false, true, true]);
+        let eject = |record: &mut Record| {
+            assert!(record.eject(now) && !record.eject(now));
+            (record.ejected_until.take().unwrap() - now).as_secs()
+        };
+        assert_eq!([0; 8].map(|_| eject(&mut record)), [1, 2, 4, 8, 16, 32, 60, 60]);
+        record.add_success(MS, now);
+        assert_eq!(eject(&mut record), 1);
+    }
+
+    #[test]
+    fn a_replica_that_always_fails_causes_a_fifth_more_requests() {
+        let now = Instant::now();
+        let mut record = Record::new(now, false);
+        let retries = (0..10_000).filter(|_| (record.add_failure(MS, now), record.take_retry(now)).1).count();
+        assert!((2_150..=2_200).contains(&retries), "{retries}");
+    }
+}

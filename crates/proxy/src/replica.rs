@@ -1,0 +1,118 @@
+//! One port of one replica: connections to it, and its load.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use icefield_spec::{Mesh, ServiceName};
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, SetOnce};
+
+use crate::http::Pool;
+use crate::record::Record;
+use crate::{listener, lock};
+
+/// The longest wait for a connection. It has room for one repeated SYN.
+const CONNECT: Duration = Duration::from_millis(1_500);
+
+pub(crate) struct Replica {
+    pub(crate) address: SocketAddr,
+    /// Its service, if it is reached through the mesh's proxy on its node.
+    pub(crate) tunnel: Option<ServiceName>,
+    pub(crate) pool: Pool,
+    /// The room for tunnels that are being opened. The other proxy takes only so many at once.
+    pub(crate) handshakes: Semaphore,
+    pub(crate) record: Mutex<Record>,
+    /// The number of [`Load`]s.
+    load: AtomicU32,
+    /// A copy of what `record` says, which needs no lock.
+    is_ejected: AtomicBool,
+    /// Set once its machine is known to be gone.
+    pub(crate) vanished: SetOnce<()>,
+}
+
+/// A request or a connection that a replica has to do with.
+pub(crate) struct Load(pub(crate) Arc<Replica>);
+
+impl Replica {
+    /// Creates a replica. One that `is_new` starts slowly.
+    pub(crate) fn new(address: SocketAddr, tunnel: Option<ServiceName>, is_new: bool) -> Self {
+        let (pool, load, is_ejected, vanished) = Default::default();
+        Self {
+            address,
+            tunnel,
+            pool,
+            handshakes: Semaphore::new(16),
+            record: Record::new(Instant::now(), is_new).into(),
+            load,
+            is_ejected,
+            vanished,
+        }
+    }
+
+    pub(crate) fn load(&self) -> u32 {
+        self.load.load(Relaxed)
+    }
+
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.is_ejected.load(Relaxed)
+    }
+
+    /// Returns the address that connections go to.
+    fn next_hop(&self) -> SocketAddr {
+        if self.tunnel.is_some() { SocketAddr::new(self.address.ip(), Mesh::PORT) } else { self.address }
+    }
+
+    /// Opens a connection to it, or to the proxy on its node. If that fails, the replica is ejected.
+    pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
+        let result = tokio::time::timeout(CONNECT, TcpStream::connect(self.next_hop())).await;
+        let socket = result.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| self.eject(error))?;
+        listener::tune(&socket)?;
+        Ok(socket)
+    }
+
+    /// Makes balancers avoid the replica for a while.
+    pub(crate) fn eject(&self, reason: &dyn std::fmt::Display) {
+        let mut record = lock(&self.record);
+        self.is_ejected.store(true, Relaxed);
+        if record.eject(Instant::now()) {
+            tracing::warn!("{} is avoided for now: {reason}", self.address);
+        }
+    }
+
+    /// Readmits the replica if its ejection is over, and closes connections that nobody has needed.
+    pub(crate) fn sweep(&self, now: Instant) {
+        let mut record = lock(&self.record);
+        if record.ejected_until.take_if(|until| *until <= now).is_some() {
+            self.is_ejected.store(false, Relaxed);
+        }
+        drop(record);
+        self.pool.sweep(now);
+    }
+
+    /// Finds out if a replica that is no longer listed finishes its requests, or its machine is gone. TCP would take a minute to tell.
+    pub(crate) async fn check_departure(self: Arc<Self>) {
+        let answer = tokio::time::timeout(CONNECT, TcpStream::connect(self.next_hop())).await;
+        let is_there =
+            |result: io::Result<_>| result.err().is_none_or(|error| error.kind() != io::ErrorKind::HostUnreachable);
+        if !answer.is_ok_and(is_there) {
+            let _ = self.vanished.set(());
+        }
+    }
+}
+
+impl Load {
+    pub(crate) fn of(replica: &Arc<Replica>) -> Self {
+        replica.load.fetch_add(1, Relaxed);
+        Self(Arc::clone(replica))
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.0.load.fetch_sub(1, Relaxed);
+    }
+}

@@ -1,0 +1,89 @@
+//! The data that an agent and the proxy of the mesh hand to each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Allow, DeniedCall, Name, ReplicaIndex, Revision, ServiceName};
+
+/// The part of a [`crate::ProxyConfig`] for the mesh. It holds private keys, so it cannot be printed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MeshConfig {
+    /// The node's address, at which its replicas listen.
+    pub address: String,
+    /// True if the node's firewall leads all connections for `targets` to one port. Otherwise the proxy listens at their addresses.
+    pub is_redirected: bool,
+    /// See [`crate::Mesh::report_only`].
+    pub report_only: bool,
+    /// The certificates of the trusted authorities, as PEM.
+    pub authorities: String,
+    /// The services and jobs on this node that call or are called.
+    pub local: BTreeMap<ServiceName, LocalService>,
+    /// The addresses that stand for the services which they call.
+    pub targets: BTreeMap<ServiceName, MeshAddresses>,
+}
+
+/// A service or job on the proxy's node.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalService {
+    /// Its certificate and private key, as PEM; empty until a server has issued one.
+    pub credential: String,
+    /// Its rules.
+    pub allow: Vec<Allow>,
+    /// The names of its replicas' ports that the mesh leads to, by number.
+    pub ports: BTreeMap<u16, Name>,
+    /// The users of its processes, except those that it shares with others.
+    pub users: BTreeSet<u32>,
+    /// The addresses of its containers on Podman's bridge.
+    pub containers: BTreeSet<Ipv4Addr>,
+    /// The folders of its replicas. Their shims have them among their arguments.
+    pub folders: BTreeSet<PathBuf>,
+}
+
+/// The addresses that stand for a service on one node. They lead to that node's proxy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MeshAddresses {
+    /// The address for any replica. Those of single replicas follow it.
+    pub first: Ipv4Addr,
+    /// The number of replicas that have an address of their own.
+    pub replicas: u32,
+    /// The numbers of the ports at all these addresses.
+    pub ports: BTreeMap<Name, u16>,
+    /// See [`crate::MeshTarget::is_balanced`].
+    pub is_balanced: bool,
+}
+
+/// The state of the proxy, in a file of its working folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MeshReport {
+    /// The hash of the [`MeshConfig`] in use.
+    pub config: Option<Revision>,
+    /// The reason why some addresses are not served.
+    pub problem: Option<String>,
+    /// The calls that no rule has allowed lately. Each kind of call is listed once.
+    pub denied: Vec<DeniedCall>,
+}
+
+impl MeshReport {
+    /// The name of the file.
+    pub const FILE: &str = "report.json";
+}
+
+impl MeshConfig {
+    /// Returns the address to which the firewall leads the connections of a user. It tells the proxy who calls, also when the caller
+    /// has closed its socket already. `None` if the number is too large for that.
+    pub fn address_of_user(user: u32) -> Option<Ipv4Addr> {
+        const FIRST: u32 = Ipv4Addr::new(127, 128, 0, 1).to_bits();
+        (user < (1 << 23) - 2).then(|| (FIRST + user).into())
+    }
+}
+
+impl MeshAddresses {
+    /// Returns the address that stands for a replica.
+    pub fn of(&self, index: ReplicaIndex) -> Ipv4Addr {
+        let offset = if self.is_balanced || index.get() >= self.replicas { 0 } else { index.get() + 1 };
+        (self.first.to_bits() + offset).into()
+    }
+}
