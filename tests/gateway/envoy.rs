@@ -109,7 +109,7 @@ fn envoy_answers_like_the_own_proxy_and_follows_the_cluster_with_envoy() {
     let other = Entrance { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
     let xds = ["xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
     environment.write("bootstrap.json", &environment.ok([&xds[..], &["--bootstrap"]].concat()));
-    let _server = Running(environment.command().args(xds).spawn().unwrap());
+    let server = Running(environment.command().args(xds).spawn().unwrap());
     let mut envoy =
         envoy(&["--reject-unknown-dynamic-fields", "--file-flush-interval-msec", "100", "-c", "bootstrap.json"]);
     let _envoy = Running(envoy.stdout(File::create(environment.path("access.log")).unwrap()).spawn().unwrap());
@@ -134,6 +134,7 @@ fn envoy_answers_like_the_own_proxy_and_follows_the_cluster_with_envoy() {
     wait_for("the access log", || {
         std::fs::read_to_string(environment.path("access.log")).unwrap().contains(r#"path="/x" "#)
     });
+    drop(server);
     cluster.stop();
 }
 

@@ -74,7 +74,7 @@ pub(crate) struct MeshKeeper {
 
 /// The things that the keeper has done so far.
 #[derive(Default)]
-struct Progress {
+struct KeeperProgress {
     /// The certificate and key of each service, with the [`MeshKeeper::trust`] that the node had when it was issued.
     credentials: BTreeMap<ServiceName, (String, Option<Revision>)>,
     authorities: String,
@@ -88,7 +88,8 @@ struct Progress {
 
 impl MeshKeeper {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let (mut progress, mut changed) = (Progress::resumed(&self.drivers.host.home, self.trust()), Instant::now());
+        let (mut progress, mut changed) =
+            (KeeperProgress::resumed(&self.drivers.host.home, self.trust()), Instant::now());
         loop {
             let (input, before) = (self.input.borrow_and_update().clone(), progress.state.clone());
             let Some(input) = input else {
@@ -132,7 +133,7 @@ impl MeshKeeper {
     }
 
     /// Updates the proxy's file and the firewall. Returns the hash that the proxy will report.
-    async fn configure(&self, input: &MeshInput, progress: &mut Progress) -> Result<Revision, String> {
+    async fn configure(&self, input: &MeshInput, progress: &mut KeeperProgress) -> Result<Revision, String> {
         let (_, user) = input.proxy.as_ref().ok_or("the proxy of the mesh has no replica on this node")?;
         progress.credentials.retain(|service, _| input.config.local.contains_key(service));
         let mut mesh = MeshConfig { authorities: progress.authorities.clone(), ..input.config.clone() };
@@ -172,7 +173,7 @@ impl MeshKeeper {
     }
 
     /// Gets the certificates that are missing or due. Returns true if there are new ones.
-    async fn renew(&self, input: &MeshInput, progress: &mut Progress) -> bool {
+    async fn renew(&self, input: &MeshInput, progress: &mut KeeperProgress) -> bool {
         if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
             return false;
         }
@@ -216,7 +217,7 @@ impl MeshKeeper {
     }
 
     /// Tells the servers of the calls that they have not heard of.
-    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut Progress) {
+    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut KeeperProgress) {
         progress.reported.retain(|call| denied.contains(call));
         let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
         let request = DeniedCalls { calls: new.take(DeniedCalls::MOST).collect() };
@@ -229,7 +230,7 @@ impl MeshKeeper {
     }
 }
 
-impl Progress {
+impl KeeperProgress {
     /// Takes over the certificates of an earlier agent, so that its successor needs no server.
     fn resumed(home: &Home, trust: Option<Revision>) -> Self {
         let text = fs::read(home.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);

@@ -36,7 +36,7 @@ allow("public", to = "api", paths = ["/", "/" + header])
 
 /// The requests during one change.
 #[derive(Debug, Serialize)]
-pub(super) struct Change {
+pub(super) struct Disturbance {
     change: &'static str,
     requests: usize,
     per_second: f64,
@@ -45,7 +45,7 @@ pub(super) struct Change {
     slowest_ms: f64,
 }
 
-pub(super) async fn measure(common: &Common) -> Result<Vec<Change>, Failure> {
+pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure> {
     let folder = tempfile::tempdir()?;
     std::fs::write(folder.path().join("nginx.conf"), kilobyte("LISTEN"))?;
     std::fs::write(
@@ -81,7 +81,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Change>, Failure> {
                 Err(error) => *failed.entry(error.to_string()).or_default() += 1,
             }
         }
-        all.push(Change {
+        all.push(Disturbance {
             change,
             requests,
             per_second: (requests as f64 / start.elapsed().as_secs_f64()).round(),

@@ -22,7 +22,7 @@ use crate::{Common, Failure};
 const TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 128, 0, 1), 12_000);
 
 #[derive(Debug, Serialize)]
-pub(super) struct Comparison {
+pub(super) struct MeshComparison {
     ways: BTreeMap<&'static str, Way>,
     /// The goals that Icefield misses.
     missed: Vec<&'static str>,
@@ -41,7 +41,7 @@ struct Way {
     memory_mib: Vec<f64>,
 }
 
-pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<Comparison, Failure> {
+pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<MeshComparison, Failure> {
     let mut stand = Stand::new(common)?;
     let [own, peer] = start(&mut stand)?;
     let ways: [(_, SocketAddr, &[u32]); 3] = [
@@ -87,7 +87,7 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         ("throughput", own.most >= peer.most),
         ("memory", own.memory_mib.iter().all(|mib| *mib <= 30.0)),
     ];
-    Ok(Comparison {
+    Ok(MeshComparison {
         missed: goals.into_iter().filter_map(|(goal, is_met)| (!is_met).then_some(goal)).collect(),
         ways: all,
     })

@@ -38,8 +38,8 @@ enum Part {
 pub(crate) struct Traffic {
     name: &'static str,
     gateway: Option<Vec<gateway::Comparison>>,
-    mesh: Option<mesh::Comparison>,
-    faults: Option<Vec<faults::Change>>,
+    mesh: Option<mesh::MeshComparison>,
+    faults: Option<Vec<faults::Disturbance>>,
     machine: Machine,
 }
 

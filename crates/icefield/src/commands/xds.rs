@@ -72,7 +72,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
         let spec = client.spec().await?.filter(|spec| spec.gateways().any(|(own, _)| *own == name));
         let spec = spec.ok_or_else(|| CommandError::new(format!("there is no gateway {name}")))?;
         let mut source =
-            Source { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None };
+            FollowedGateway { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None };
         source.follow_endpoints().await?;
         source
             .gateway()
@@ -95,7 +95,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
 }
 
 /// A gateway as the cluster has it.
-struct Source {
+struct FollowedGateway {
     client: Client,
     name: ServiceName,
     address: IpAddr,
@@ -104,7 +104,7 @@ struct Source {
     mark: Option<icefield_api::EndpointMark>,
 }
 
-impl Source {
+impl FollowedGateway {
     fn gateway(&self) -> Option<EnvoyGateway<'_>> {
         let service = self.spec.services.get(&self.name)?;
         let (gateway, ports) = (service.gateway.as_deref()?, &service.unit.ports);
