@@ -96,7 +96,7 @@ impl Follower {
         }
         match read_config(&self.files.config) {
             Ok(config) => {
-                // That of the mesh changes with each replica.
+                // The mesh's configuration changes with each replica, which would flood the log.
                 if config.mesh.is_none() {
                     tracing::info!("the routes or certificates have changed");
                 }

@@ -20,7 +20,7 @@ pub(super) struct NodeMesh {
     book: Option<AddressBook>,
     /// The mesh that the plan alone asks for.
     planned: Option<MeshInput>,
-    /// That mesh with what only running replicas tell, for the keeper.
+    /// The keeper's input: `planned`, plus the replicas that are still ending and the addresses of containers.
     pub(super) input: watch::Sender<Option<MeshInput>>,
     /// The addresses that discovery names.
     pub(super) published: watch::Sender<Arc<MeshTargets>>,
@@ -48,6 +48,11 @@ impl NodeMesh {
 
 fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
     Arc::new(book.filter(|book| book.is_published).map(|book| book.targets.clone()).unwrap_or_default())
+}
+
+/// True for a node with a loopback address, which shares its machine and its firewall with other nodes.
+fn shares_machine(address: &str) -> bool {
+    address.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 impl AgentLoop {
@@ -98,10 +103,10 @@ impl AgentLoop {
         let _ = record::delete(&self.launcher.home.mesh_addresses());
     }
 
-    /// Returns the firewall, if the node can have one. Nodes with a loopback address share their machine.
+    /// Returns the firewall, if the node can have one.
     fn firewall(&self, address: &str) -> Option<Firewall> {
         let host = &self.launcher.drivers.host;
-        let can = host.separates_users && !address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let can = host.separates_users && !shares_machine(address);
         Some(Firewall { program: can.then(|| host.tool("nft").ok())?? })
     }
 
@@ -214,8 +219,7 @@ impl AgentLoop {
     /// Returns the reason why the mesh does not do all that it should on this node.
     pub(super) fn mesh_problem(&self) -> Option<String> {
         let (plan, planned) = self.generation.plan().zip(self.mesh.planned.as_ref())?;
-        let is_shared = plan.address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-        let is_open = planned.is_closed && planned.firewall.is_none() && !is_shared;
+        let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&plan.address);
         let open = "the ports of services are open beside the mesh: closing them needs root and nft (Debian: apt install nftables)";
         self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))
     }

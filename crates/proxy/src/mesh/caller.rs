@@ -1,7 +1,7 @@
 //! The service that has opened a connection.
 //!
-//! Where the firewall redirects connections, it says so by the address that it chooses. Elsewhere the kernel tells the owner of the
-//! other socket: its user, and if all services have the same one, its process.
+//! A node's firewall redirects each user's connections to another local address, so that address names the caller. Without a firewall,
+//! the proxy asks the kernel for the user of the calling socket, and for its process if services share a user.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
