@@ -6,6 +6,8 @@ use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring};
@@ -21,7 +23,11 @@ pub(crate) struct SecureCluster {
     ports: BTreeMap<String, u16>,
     /// The address of all servers.
     host: Ipv4Addr,
+    /// The first of the [`NODE_PORTS`] ports for replicas. The nodes of all tests have the same addresses.
+    first_node_port: u32,
 }
+
+const NODE_PORTS: u32 = 100;
 
 impl SecureCluster {
     /// Starts a cluster with one server, "s1". The user of this environment is logged in as its first admin.
@@ -31,8 +37,11 @@ impl SecureCluster {
 
     /// Like [`start`](Self::start), with the servers at another address of this machine.
     pub(crate) fn start_at(host: Ipv4Addr) -> Self {
-        let mut cluster =
-            Self { environment: TestEnvironment::new(), processes: BTreeMap::new(), ports: BTreeMap::new(), host };
+        static STARTED: AtomicU32 = AtomicU32::new(0);
+        // All ranges are below the ports that the kernel hands out.
+        let first_node_port = 21_000 + (std::process::id() * 37 + STARTED.fetch_add(1, Relaxed)) % 110 * NODE_PORTS;
+        let (processes, ports) = Default::default();
+        let mut cluster = Self { environment: TestEnvironment::new(), processes, ports, host, first_node_port };
         cluster.server("s1", &["--new-cluster"]);
         let token = cluster.data("s1").join("admin-token");
         wait_for("the first admin's token", || token.exists());
@@ -92,7 +101,10 @@ impl SecureCluster {
         let number = node.trim_start_matches(|letter: char| !letter.is_ascii_digit());
         let mut arguments: Vec<OsString> = ["agent", "--node", node].map(Into::into).into();
         arguments.extend(["--address".into(), format!("127.77.0.{number}").into()]);
-        arguments.extend(["--ports".into(), "21000-21999".into()]);
+        arguments.extend([
+            "--ports".into(),
+            format!("{}-{}", self.first_node_port, self.first_node_port + NODE_PORTS - 1).into(),
+        ]);
         arguments.extend(["--data".into(), self.data(node).into()]);
         for server in servers {
             arguments.extend(["--server".into(), self.url(server).into()]);

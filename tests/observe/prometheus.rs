@@ -70,11 +70,11 @@ fn start(address: &str) -> (SecureCluster, Helper) {
     wait_for("the agent's own port", || {
         get(&format!("http://{direct}/metrics")).is_some_and(|text| text.contains(r#"pod="web-1""#))
     });
-    assert!(environment.ok(["metrics", "show", "--node", "n1"]).contains(r#"pod="web-1""#));
-    assert!(
-        environment.ok(["metrics", "show"]).contains("kube_pod_info")
-            && environment.ok(["metrics", "show", "web/1"]).contains("queue_length 7")
-    );
+    // A replica is listed before it listens, and a node's metrics are kept for a moment.
+    for (of, expected) in [("--node=n1", r#"pod="web-1""#), ("web/1", "queue_length 7")] {
+        wait_for(expected, || environment.run(["metrics", "show", of]).stdout.contains(expected));
+    }
+    assert!(environment.ok(["metrics", "show"]).contains("kube_pod_info"));
     (cluster, prometheus)
 }
 
