@@ -102,6 +102,28 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change_with_curl() {
     kill(&crashed.into());
     wait_for("its end", || !workers(&gateway).contains(&crashed));
     assert!(says("next"));
+    let hung = workers(&gateway)[0];
+    assert!(Command::new("kill").args(["-STOP", &hung.to_string()]).status().unwrap().success());
+    wait_for("the end of a worker that hangs", || !workers(&gateway).contains(&hung));
+    assert!(says("next"));
     assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateway.replica["pid"]);
+    cluster.stop();
+}
+
+#[test]
+fn requests_stay_in_their_zone_until_its_replica_fails_and_come_back_with_python() {
+    let environment = TestEnvironment::new();
+    let declaration = r#"backend("both", replicas = 2, spread = [spread("node")])
+gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "both")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let gateway = Entrance::of(&cluster, "public");
+    let at_the_edge = |path: &str| {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n");
+        (0..30).filter(|_| talk(&mut gateway.connect("http"), &request, "\0").ends_with("edge")).count()
+    };
+    // Without zones, thirty in a row would come once in a billion attempts.
+    wait_for("requests that stay", || at_the_edge("/node") == 30);
+    wait_for("the ejection", || at_the_edge("/sick-at-the-edge") == 0);
+    wait_for("the return", || at_the_edge("/node") == 30);
     cluster.stop();
 }

@@ -21,8 +21,8 @@ fn declare(environment: &TestEnvironment, more: &str) -> PathBuf {
     let program = environment.write("backend.py", include_str!("backend.py"));
     let text = format!(
         r#"cluster("c")
-node("edge", cpu = 4, memory = "4GiB", labels = {{"role": "edge"}})
-node("inner", cpu = 4, memory = "4GiB")
+node("edge", cpu = 4, memory = "4GiB", labels = {{"role": "edge", "zone": "a"}})
+node("inner", cpu = 4, memory = "4GiB", labels = {{"zone": "b"}})
 def backend(name, says = None, **more):
     service(name, run = exec(["python3", {program:?}, says or name]), ports = {{"http": dynamic()}}, health = tcp("http"), **more)
 backend("web", says = var("says", default = "web"), replicas = 2, update = rolling(healthy_for = "0s"))

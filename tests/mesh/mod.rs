@@ -127,6 +127,30 @@ fn calls_follow_the_rules_and_the_weights_without_root_with_python() {
 }
 
 #[test]
+fn a_mesh_of_one_namespace_leaves_the_other_services_alone_with_python() {
+    let environment = TestEnvironment::new();
+    let (backend, caller) = (environment.path("backend.py"), environment.path("caller.py"));
+    let bank = format!(
+        r#"mesh(namespaces = ["bank"])
+namespace("bank")
+service("vault", namespace = "bank", run = exec(["python3", {backend:?}, "vault"]), ports = {{"http": dynamic()}}, health = tcp("http"))
+service("teller", run = exec(["python3", {caller:?}]), ports = {{"orders": dynamic()}}, health = tcp("orders"), uses = ["api", "bank/vault"])
+allow("teller", to = "bank/vault", paths = ["/open"])"#
+    );
+    declare(&environment, &bank);
+    let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
+    let teller = Entrance::of(&cluster, "teller").at("orders");
+    wait_for("a call through the mesh", || status(&teller, json!({"to": "bank.vault", "path": "/open"})) == 200);
+    assert_eq!(status(&teller, json!({"to": "bank.vault", "path": "/closed"})), 403);
+    // A proxy would remove the header that the connection names.
+    let headers = json!({"Connection": "x-direct", "X-Direct": "yes"});
+    wait_for("a direct call", || {
+        calls(&teller, &json!({"to": "api", "headers": headers}))[0].1.contains(r#""x-direct": "yes""#)
+    });
+    cluster.stop();
+}
+
+#[test]
 fn mistakes_in_the_mesh_are_refused_by_check() {
     let environment = TestEnvironment::new();
     for (more, expected) in [

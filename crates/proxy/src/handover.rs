@@ -1,7 +1,7 @@
 //! The channel between the supervisor and a worker, which is the worker's standard input.
 //!
-//! The supervisor sends each listening socket with its name, and then a message without a socket. The worker answers when it serves.
-//! Closing the channel tells the worker to stop accepting, and to end with its last connection. Workers of later releases
+//! The supervisor sends each listening socket with its name, and then a message without a socket. The worker answers when it serves,
+//! and then once a second. Closing the channel tells the worker to stop accepting, and to end with its last connection. Workers of later releases
 //! must keep to this, because a running supervisor starts them.
 
 use std::io::{self, IoSlice, IoSliceMut};
@@ -68,7 +68,20 @@ pub(crate) fn signal(channel: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for such a message. Returns false if the other end was closed.
+/// Tells the supervisor that the worker still runs its tasks.
+pub(crate) fn beat(channel: impl AsFd) {
+    // A supervisor that is gone or reads nothing does not need it.
+    let _ = rustix::net::send(&channel, b".", SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
+}
+
+/// True if the worker has sent a [`beat`] since the last call.
+pub(crate) fn has_beaten(channel: impl AsFd) -> bool {
+    let next =
+        || rustix::net::recv(&channel, &mut [0_u8; 1], RecvFlags::DONTWAIT).ok().filter(|(length, _)| *length > 0);
+    std::iter::from_fn(next).count() > 0
+}
+
+/// Waits for a message without a socket. Returns false if the other end was closed.
 pub(crate) fn wait(channel: impl AsFd) -> io::Result<bool> {
     Ok(retry_on_intr(|| rustix::io::read(&channel, &mut [0_u8; 1]))? > 0)
 }

@@ -16,6 +16,7 @@ mod http;
 mod limits;
 mod listener;
 mod mesh;
+mod overload;
 mod record;
 mod replica;
 mod stream;

@@ -10,7 +10,7 @@ use icefield_spec::{Gateway, RateLimit};
 use crate::lock;
 
 /// Returns the address that stands for a client. With IPv6, each one has a whole /64.
-fn client_of(address: IpAddr) -> IpAddr {
+pub(crate) fn client_of(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -46,6 +46,11 @@ impl Slots {
         counts.all += 1;
         counts.by_client.insert(client_of(address), own + 1);
         Some(Slot { counts: Arc::clone(&self.0), address })
+    }
+
+    /// Returns the number that each client has taken.
+    pub(crate) fn by_client(&self) -> HashMap<IpAddr, u32> {
+        lock(&self.0).by_client.clone()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -18,10 +18,27 @@ use crate::{ProxyFiles, handover};
 /// The program of this process. It stays the same when an upgrade replaces its file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
+/// The seconds without a sign of life after which a worker is killed.
+const SILENCE: u32 = 10;
+
 struct Worker {
     process: Child,
+    /// The number of looks in a row that have found no sign of life. Unlike a clock, it stands still while the machine does.
+    silent: u32,
     /// Closing it makes the worker finish its connections and end.
     channel: OwnedFd,
+}
+
+impl Worker {
+    /// Kills the process if it hangs. This is called once a second.
+    fn check(&mut self) {
+        self.silent = if handover::has_beaten(&self.channel) { 0 } else { self.silent + 1 };
+        if self.silent == SILENCE {
+            tracing::warn!("the worker has done nothing for {SILENCE} s, and is killed");
+            // It may just have ended by itself.
+            let _ = self.process.start_kill();
+        }
+    }
 }
 
 struct Supervisor {
@@ -36,7 +53,7 @@ struct Supervisor {
 }
 
 /// Listens on `ports` and keeps a worker running, until SIGTERM or SIGINT. A worker is this program with `arguments`, which must lead to
-/// [`crate::work`]. It is replaced at SIGUSR2, and when the configuration names another version of the program.
+/// [`crate::work`]. It is replaced when it ends or hangs, at SIGUSR2, and when the configuration names another version of the program.
 ///
 /// If `node_address` is a loopback address, the proxy listens only there, because several nodes share the machine.
 ///
@@ -83,6 +100,7 @@ impl Supervisor {
                 }
                 Some(_) = self.draining.join_next() => {}
                 () = tokio::time::sleep(Duration::from_secs(1)) => {
+                    worker.check();
                     let before = std::mem::replace(&mut stamp, FileStamp::of(&files.config));
                     let Some(Ok(config)) = (stamp != before).then(|| read_config(&files.config)) else { continue };
                     let has_more_ports = self.open_local_ports(&config);
@@ -117,7 +135,7 @@ impl Supervisor {
         let process =
             Command::new(program).arg0("icefield").args(&self.arguments).stdin(theirs).kill_on_drop(true).spawn()?;
         handover::send(&channel, &self.listeners)?;
-        Ok(Worker { process, channel })
+        Ok(Worker { process, silent: 0, channel })
     }
 
     fn replace(&mut self, worker: &mut Worker, program: String) {
@@ -131,7 +149,7 @@ impl Supervisor {
         }
     }
 
-    fn retire(&mut self, Worker { mut process, channel }: Worker) {
+    fn retire(&mut self, Worker { mut process, channel, .. }: Worker) {
         drop(channel);
         self.draining.spawn(async move { drop(process.wait().await) });
     }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_spec::{Gateway, Mesh};
+use icefield_spec::{Bytes, Gateway, Mesh};
 use rustix::net::{SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,6 +18,7 @@ use crate::follow::Follower;
 use crate::http::Role;
 use crate::limits::Slots;
 use crate::listener::Listener;
+use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
 use crate::{ProxyFiles, certificates, handover, http, mesh, stream};
 
@@ -40,6 +41,8 @@ pub(crate) struct Proxy {
     pub(crate) streams: Slots,
     /// The UDP sessions. Their addresses can be forged, so they cannot use up the room of connections.
     pub(crate) sessions: Slots,
+    /// The tasks of a gateway that has a limit of memory.
+    tasks: Option<Arc<ClientTasks>>,
     /// True once the worker accepts nothing new.
     draining: watch::Sender<bool>,
 }
@@ -48,6 +51,11 @@ impl Proxy {
     /// Returns the current routes.
     pub(crate) fn table(&self) -> Arc<Table> {
         self.table.get()
+    }
+
+    /// Lets a task be ended if the client at `address` takes too much memory.
+    pub(crate) fn charge(&self, address: IpAddr, task: &JoinHandle<()>) {
+        self.tasks.iter().for_each(|tasks| tasks.add(address, task.abort_handle()));
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -61,11 +69,12 @@ impl Proxy {
 }
 
 /// Serves the sockets that [`crate::supervise`] sends over standard input, until that closes it or SIGTERM comes, and then until the last
-/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working folder.
+/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working folder. With a `memory`,
+/// it evicts clients to stay below that.
 ///
 /// # Errors
 /// There is no supervisor, or the first configuration cannot be read.
-pub fn work(files: &ProxyFiles, log: impl Write + Send + 'static) -> io::Result<()> {
+pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 'static) -> io::Result<()> {
     let listeners = handover::receive(io::stdin())?;
     let mut runtime = match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => tokio::runtime::Builder::new_current_thread(),
@@ -85,8 +94,12 @@ pub fn work(files: &ProxyFiles, log: impl Write + Send + 'static) -> io::Result<
         denials: mesh::Denials::default(),
         streams: Slots::default(),
         sessions: Slots::default(),
+        tasks: memory.map(|_| Arc::default()),
         draining: watch::Sender::new(false),
     });
+    if let Some((tasks, limit)) = proxy.tasks.clone().zip(memory) {
+        runtime.spawn(overload::shed(Arc::clone(&proxy), tasks, limit));
+    }
     let result = runtime.block_on(serve(&proxy, listeners));
     proxy.log.flush();
     result
@@ -106,6 +119,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         };
     }
     handover::signal(io::stdin())?;
+    accepting.spawn(show_life(Arc::clone(proxy)));
     let retired = Arc::clone(proxy);
     std::thread::Builder::new().spawn(move || {
         let _ = handover::wait(io::stdin());
@@ -124,12 +138,26 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     Ok(())
 }
 
+async fn show_life(proxy: Arc<Proxy>) {
+    loop {
+        // Each request needs these locks, so a worker in which one is stuck counts as hung, too.
+        let _ = (proxy.table(), proxy.connections.is_empty());
+        handover::beat(io::stdin());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Serves the connections at the socket of the port with the name `port`.
 pub(crate) async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListener) {
     loop {
         match listener.accept().await {
-            // A socket for both families shows IPv4 addresses as IPv6 ones.
-            Ok((socket, peer)) => drop(spawn_connection(Arc::clone(&proxy), &port, socket, peer.ip().to_canonical())),
+            Ok((socket, peer)) => {
+                // A socket for both families shows IPv4 addresses as IPv6 ones.
+                let address = peer.ip().to_canonical();
+                if let Some(task) = spawn_connection(Arc::clone(&proxy), &port, socket, address) {
+                    proxy.charge(address, &task);
+                }
+            }
             // The usual cause is a lack of file descriptors, which ends when connections do.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }

@@ -30,6 +30,9 @@ impl Driver for ProxyDriver {
             let protocol = if matches!(launch.unit.ports.get(name), Some(Port::Udp(_))) { "udp" } else { "tcp" };
             arguments.push(format!("{name}={number}/{protocol}"));
         }
+        if matches!(self, Self::Gateway) {
+            arguments.push(format!("--memory={}", launch.unit.memory.get()));
+        }
         // A shim starts it, which is the same program. The service's user may have no access to the folder that this is in.
         let program = "/proc/self/exe".into();
         let environment = host.environment(launch.variables);

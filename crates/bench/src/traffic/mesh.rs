@@ -37,8 +37,10 @@ struct Way {
     cores: f64,
     /// The requests a second at full load.
     most: f64,
-    /// The memory of the caller's and of the service's proxy while 1,000 connections each have a request in flight.
+    /// The memory of the caller's and of the service's proxy with 1,000 open connections that take turns.
     memory_mib: Vec<f64>,
+    /// The same while each of the connections has a request in flight all the time.
+    busy_memory_mib: Vec<f64>,
 }
 
 pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<MeshComparison, Failure> {
@@ -69,15 +71,24 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
     for (name, address, proxies) in ways {
         let [p50_ms, p99_ms, cores, most] =
             std::array::from_fn(|at| quantile(results[name].iter().map(|one| one[at]), 0.5));
-        let memory_mib = std::thread::scope(|scope| {
+        let memory = || proxies.iter().map(|pid| memory_mib(*pid).round()).collect();
+        let memory_mib = stand.within(CLIENT, || {
+            let mut visitors = Vec::from_iter((0..1_000).map(|_| Visitor::new(address)));
+            // The buffers of a connection are all touched only after many requests.
+            for _ in 0..10 {
+                visitors.iter_mut().try_for_each(Visitor::get)?;
+            }
+            Ok(memory())
+        })?;
+        let busy_memory_mib = std::thread::scope(|scope| {
             let measuring = scope.spawn(|| {
                 std::thread::sleep(Duration::from_secs(3));
-                proxies.iter().map(|pid| memory_mib(*pid).round()).collect()
+                memory()
             });
             h2load(&stand, &format!("--h1 -c 1000 -D 4 http://{address}/"))
                 .map(|_| measuring.join().unwrap_or_default())
         })?;
-        all.insert(name, Way { p50_ms, p99_ms, cores, most, memory_mib });
+        all.insert(name, Way { p50_ms, p99_ms, cores, most, memory_mib, busy_memory_mib });
     }
     let (own, peer) = (&all["icefield"], &all["haproxy"]);
     let goals = [
@@ -85,6 +96,7 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         ("p99", own.p99_ms < peer.p99_ms),
         ("processor", own.cores < peer.cores),
         ("throughput", own.most >= peer.most),
+        ("memory while all connections are busy", own.busy_memory_mib.iter().all(|mib| *mib <= 30.0)),
         ("memory", own.memory_mib.iter().all(|mib| *mib <= 30.0)),
     ];
     Ok(MeshComparison {

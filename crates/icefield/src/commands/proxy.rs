@@ -2,6 +2,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use icefield_proxy::{ListeningPort, ProxyFiles};
+use icefield_spec::Bytes;
 
 use crate::command_error::CommandError;
 use crate::{daemon, open_files};
@@ -17,6 +18,9 @@ pub(crate) struct ProxyArgs {
     address: Option<String>,
     /// The ports, like https=443/tcp
     ports: Vec<ListeningPort>,
+    /// The memory that a gateway stays below by evicting clients
+    #[arg(long, value_name = "BYTES")]
+    memory: Option<u64>,
 }
 
 pub(crate) fn run(arguments: ProxyArgs) -> Result<u8, CommandError> {
@@ -25,10 +29,11 @@ pub(crate) fn run(arguments: ProxyArgs) -> Result<u8, CommandError> {
     let files = ProxyFiles { config: arguments.config, endpoints: arguments.endpoints };
     match arguments.address {
         Some(address) => {
-            let worker = vec!["proxy".into(), files.config.clone().into(), files.endpoints.clone().into()];
+            let mut worker = vec!["proxy".into(), files.config.clone().into(), files.endpoints.clone().into()];
+            worker.extend(arguments.memory.map(|bytes| format!("--memory={bytes}").into()));
             icefield_proxy::supervise(&files, &address, &arguments.ports, worker)?;
         }
-        None => icefield_proxy::work(&files, std::io::stdout())?,
+        None => icefield_proxy::work(&files, arguments.memory.map(Bytes::new), std::io::stdout())?,
     }
     Ok(0)
 }

@@ -5,13 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
 use clap::Args;
+use hyper_util::service::TowerToHyperService;
 use icefield_client::{Client, ClientError};
 use icefield_emit::{EnvoyGateway, EnvoyResources};
+use icefield_listen::{Answers, Host, Limits, NewClient, Security, network};
 use icefield_plan::Endpoint;
 use icefield_spec::{Revision, ServiceName, Spec};
 use serde::Deserialize;
@@ -31,6 +34,18 @@ const HOLD: Duration = Duration::from_secs(20);
 const ROUTES: Duration = Duration::from_secs(2);
 /// The time that Envoy gets to learn of a cluster before a route leads to it, and to give up a route before its cluster goes.
 const LEAD: Duration = Duration::from_millis(500);
+
+/// The limits of its connections. An Envoy has one for each service, and three more.
+const LIMITS: Limits = Limits {
+    connections: 8_192,
+    authentication_timeout: Duration::from_secs(10),
+    head_timeout: Duration::from_secs(30),
+    head_bytes: 16 << 10,
+    headers: 32,
+    buffer: 16 << 10,
+    write_timeout: Duration::from_secs(30),
+    http2: None,
+};
 
 /// Keeps an Envoy supplied with the routes of a gateway
 ///
@@ -86,12 +101,24 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
         let router = Router::new().route("/v3/{kind}", post(discover)).with_state(resources.subscribe());
         output::line(&format!("the gateway {} is served by xDS at {}", source.name, listener.local_addr()?))?;
         tokio::select! {
-            served = axum::serve(listener, router) => served?,
+            () = icefield_listen::serve(listener, Security::Plain, LIMITS, Arc::new(XdsHost(router)), std::future::pending()) => {}
             () = source.run(&resources) => {}
             _ = daemon::shutdown_signal() => {}
         }
         Ok(0)
     })
+}
+
+struct XdsHost(Router);
+
+impl Host for XdsHost {
+    type Body = Body;
+
+    fn accept(&self, client: NewClient) -> Option<impl Answers<Body> + use<>> {
+        // Envoy proves nothing, and its requests are held for longer than a stranger may stay.
+        client.slot.authenticate(Some(&network(client.address).to_string())).ok()?;
+        Some(TowerToHyperService::new(self.0.clone()))
+    }
 }
 
 /// A gateway as the cluster has it.

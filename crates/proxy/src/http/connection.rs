@@ -1,6 +1,5 @@
 //! The connection of one client: its protocol, and its end if the client is too slow or the worker is replaced.
 
-use std::convert::Infallible;
 use std::net::SocketAddrV4;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
+use super::cork::Corked;
 use super::request::handle;
 use crate::certificates::ACME_PROTOCOL;
 use crate::limits::Slot;
@@ -109,10 +109,8 @@ impl Connection {
 
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
         let own = Arc::clone(&self);
-        let service = service_fn(move |request| {
-            let connection = Arc::clone(&own);
-            async move { Ok::<_, Infallible>(handle(connection, request).await) }
-        });
+        // The future of a request has several kilobytes, which the library would move around and keep for idle connections.
+        let service = service_fn(move |request| Box::pin(handle(Arc::clone(&own), request)));
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // In the mesh, one connection carries all calls of a service, some of which never end.
@@ -122,8 +120,9 @@ impl Connection {
                 .initial_connection_window_size(512 << 10)
                 .initial_stream_window_size(256 << 10)
                 .max_send_buf_size(64 << 10);
-            let served = pin!(builder.serve_connection(TokioIo::new(stream), service));
-            self.watch(served, true, http2::Connection::graceful_shutdown).await;
+            let [stream, driver] = Corked::pair(stream);
+            let mut served = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
+            driver.drive(self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown)).await;
         } else {
             let mut builder = http1::Builder::new();
             builder.max_buf_size(MAX_HEAD).header_read_timeout(None);

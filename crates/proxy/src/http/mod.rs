@@ -7,6 +7,7 @@ mod auth;
 mod body;
 mod compress;
 mod connection;
+mod cork;
 mod deadline;
 mod headers;
 mod mesh;

@@ -1,5 +1,6 @@
 //! The way of one request through the rules of its route.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -44,7 +45,10 @@ pub(super) struct Exchange {
 }
 
 /// Answers a request.
-pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> Response<Download> {
+pub(super) async fn handle(
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Result<Response<Download>, Infallible> {
     let (table, version) = (connection.proxy.table(), request.version());
     let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
     let mut exchange = Exchange {
@@ -72,7 +76,7 @@ pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incomin
     if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    response.map(|content| Download { content, exchange })
+    Ok(response.map(|content| Download { content, exchange }))
 }
 
 /// Makes the length and the body of an answer agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
