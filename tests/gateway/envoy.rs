@@ -140,6 +140,10 @@ fn envoy_answers_like_the_own_proxy_and_follows_the_cluster_with_envoy() {
 
 fn streams(envoy: &Entrance) {
     assert_eq!(talk(&mut envoy.websocket(), "hello\n", "\n"), "HELLO\n");
+    for host in ["a.test:80:80", "a.test..", "u@a.test", "a%2etest", "a.test,b"] {
+        let answer = talk(&mut envoy.connect("http"), &format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"), "\r\n");
+        assert!(answer.starts_with("HTTP/1.1 400"), "{host}: {answer}");
+    }
     let events = talk(&mut envoy.connect("http"), "GET /events HTTP/1.1\r\nHost: a.test\r\n\r\n", "first\n\n");
     assert!(events.ends_with("data: first\n\n"), "{events}");
     assert!(talk(&mut envoy.connect("tcp-7001"), "GET /plain HTTP/1.0\r\n\r\n", "0}").contains("/plain"));

@@ -68,6 +68,12 @@ pub(crate) fn signal(channel: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
+/// Closes the supervisor's half of the channel. The worker's signs of life still arrive.
+pub(crate) fn dismiss(channel: impl AsFd) {
+    // The worker may have ended already.
+    let _ = rustix::net::shutdown(channel, rustix::net::Shutdown::Write);
+}
+
 /// Tells the supervisor that the worker still runs its tasks.
 pub(crate) fn beat(channel: impl AsFd) {
     // A supervisor that is gone or reads nothing does not need it.

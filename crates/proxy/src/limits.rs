@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,8 @@ pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
     /// The address that it was taken for.
     pub(crate) address: IpAddr,
+    /// The number of its answers that wait for the client to read them.
+    pub(crate) unread: Arc<AtomicU32>,
 }
 
 impl Slots {
@@ -45,12 +48,7 @@ impl Slots {
         }
         counts.all += 1;
         counts.by_client.insert(client_of(address), own + 1);
-        Some(Slot { counts: Arc::clone(&self.0), address })
-    }
-
-    /// Returns the number that each client has taken.
-    pub(crate) fn by_client(&self) -> HashMap<IpAddr, u32> {
-        lock(&self.0).by_client.clone()
+        Some(Slot { counts: Arc::clone(&self.0), address, unread: Arc::default() })
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -5,6 +5,8 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,57 +19,62 @@ use crate::worker::Proxy;
 
 /// The time between two looks at the memory.
 const LOOK: Duration = Duration::from_millis(50);
-/// The most connections and requests with which a client is never evicted. A browser has fewer.
-const MODEST: u32 = 8;
+/// The bytes that an unfinished handshake or head can take. All that a client holds is counted in these units.
+const UNIT: u64 = 80 << 10;
+/// The units of an answer that is not read.
+const UNREAD: u32 = 4;
 
-/// The tasks that serve the connections of a gateway, each with its client.
+/// The tasks that serve the connections of a gateway, each with its client and its number of unread answers.
 #[derive(Default)]
-pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, AbortHandle)>>);
+pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, Arc<AtomicU32>, AbortHandle)>>);
 
 impl ClientTasks {
-    pub(crate) fn add(&self, address: IpAddr, task: AbortHandle) {
-        lock(&self.0).push((client_of(address), task));
+    pub(crate) fn add(&self, address: IpAddr, unread: Arc<AtomicU32>, task: AbortHandle) {
+        lock(&self.0).push((client_of(address), unread, task));
     }
 }
 
-/// Evicts clients whenever the memory of this process is above two thirds of `limit`, and still grows.
-pub(crate) async fn shed(proxy: Arc<Proxy>, tasks: Arc<ClientTasks>, limit: Bytes) {
+/// Evicts clients whenever the memory of this process is above two thirds of `limit`, and still grows. It needs a thread of its own,
+/// because a flood keeps those of the runtime busy.
+pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     let mut before = 0;
     loop {
-        tokio::time::sleep(LOOK).await;
+        std::thread::sleep(LOOK);
         let mut tasks = lock(&tasks.0);
-        tasks.retain(|(_, task)| !task.is_finished());
+        tasks.retain(|(.., task)| !task.is_finished());
         let Some(used) = (!tasks.is_empty()).then(anonymous_memory).flatten() else { continue };
         // The allocator returns memory late, so a high number alone does not show that it is in use.
         if std::mem::replace(&mut before, used) >= used || used < limit.get() / 3 * 2 {
             continue;
         }
-        let mut held = proxy.connections.by_client();
-        proxy.streams.by_client().into_iter().for_each(|(client, count)| *held.entry(client).or_default() += count);
-        let trusted = &proxy.table().gateway.trusted_proxies;
-        held.retain(|client, _| !trusted.iter().any(|range| range.contains(client)));
-        let evicted = greediest(held);
+        let (trusted, mut held) = (&proxy.table().gateway.trusted_proxies, HashMap::new());
+        for (client, unread, _) in
+            tasks.iter().filter(|(client, ..)| !trusted.iter().any(|range| range.contains(client)))
+        {
+            *held.entry(*client).or_default() += u64::from(1 + UNREAD * unread.load(Relaxed));
+        }
+        let evicted = greediest(held, limit.get() / UNIT / 4);
         if let Some(one) = evicted.iter().min() {
             tracing::warn!(
-                "the memory is nearly full; the {} clients that hold most are cut off, such as {one}",
+                "the memory is nearly full; the clients that hold most are cut off, such as {one} ({} in all)",
                 evicted.len()
             );
-            tasks.iter().filter(|(client, _)| evicted.contains(client)).for_each(|(_, task)| task.abort());
+            tasks.iter().filter(|(client, ..)| evicted.contains(client)).for_each(|(.., task)| task.abort());
         }
     }
 }
 
-/// Returns the clients that hold most, until they hold a third of all together.
-fn greediest(held: HashMap<IpAddr, u32>) -> HashSet<IpAddr> {
-    let mut left = held.values().sum::<u32>().div_ceil(3);
-    let mut clients = Vec::from_iter(held.into_iter().filter(|(_, count)| *count > MODEST));
-    clients.sort_unstable_by_key(|(_, count)| std::cmp::Reverse(*count));
-    let mut is_needed = |count| {
+/// Returns the clients that hold most, until they hold a third of all together; none if all hold less than `harmless`.
+fn greediest(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
+    let all = held.values().sum::<u64>();
+    let (mut clients, mut left) = (Vec::from_iter(held), if all < harmless { 0 } else { all.div_ceil(3) });
+    clients.sort_unstable_by_key(|(_, units)| std::cmp::Reverse(*units));
+    let mut is_needed = |units| {
         let was_left = left > 0;
-        left = left.saturating_sub(count);
+        left = left.saturating_sub(units);
         was_left
     };
-    clients.into_iter().take_while(|(_, count)| is_needed(*count)).map(|(client, _)| client).collect()
+    clients.into_iter().take_while(|(_, units)| is_needed(*units)).map(|(client, _)| client).collect()
 }
 
 /// Returns the bytes of this process that are not pages of files.
@@ -81,16 +88,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greediest_go_first_and_the_modest_never() {
-        let evicted = |counts: &[u32]| {
+    fn the_greediest_go_first_and_nobody_goes_for_memory_that_clients_do_not_hold() {
+        let evicted = |counts: &[u64]| {
             let held =
                 HashMap::from_iter((0..).map(|last| IpAddr::from([192, 0, 2, last])).zip(counts.iter().copied()));
-            let mut evicted = Vec::from_iter(greediest(held.clone()).iter().map(|client| held[client]));
+            let mut evicted = Vec::from_iter(greediest(held.clone(), 100).iter().map(|client| held[client]));
             evicted.sort_unstable();
             evicted
         };
         assert_eq!(evicted(&[6, 900, 40, 800]), [900]);
         assert_eq!(evicted(&[20, 21, 22, 23, 24, 25]), [24, 25]);
-        assert!(evicted(&[8; 100]).is_empty());
+        assert!(evicted(&[8; 12]).is_empty());
     }
 }

@@ -25,7 +25,6 @@ struct Worker {
     process: Child,
     /// The number of looks in a row that have found no sign of life. Unlike a clock, it stands still while the machine does.
     silent: u32,
-    /// Closing it makes the worker finish its connections and end.
     channel: OwnedFd,
 }
 
@@ -149,8 +148,12 @@ impl Supervisor {
         }
     }
 
-    fn retire(&mut self, Worker { mut process, channel, .. }: Worker) {
-        drop(channel);
-        self.draining.spawn(async move { drop(process.wait().await) });
+    fn retire(&mut self, mut worker: Worker) {
+        handover::dismiss(&worker.channel);
+        self.draining.spawn(async move {
+            while tokio::time::timeout(Duration::from_secs(1), worker.process.wait()).await.is_err() {
+                worker.check();
+            }
+        });
     }
 }

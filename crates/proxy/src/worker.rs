@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use icefield_spec::{Bytes, Gateway, Mesh};
@@ -53,9 +54,17 @@ impl Proxy {
         self.table.get()
     }
 
-    /// Lets a task be ended if the client at `address` takes too much memory.
-    pub(crate) fn charge(&self, address: IpAddr, task: &JoinHandle<()>) {
-        self.tasks.iter().for_each(|tasks| tasks.add(address, task.abort_handle()));
+    /// Starts the task for a client's connection. It is ended if the client takes too much memory.
+    pub(crate) fn spawn_for(
+        &self,
+        (address, unread): (IpAddr, Arc<AtomicU32>),
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
+        let task = tokio::spawn(work);
+        if let Some(tasks) = &self.tasks {
+            tasks.add(address, unread, task.abort_handle());
+        }
+        task
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -98,7 +107,8 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         draining: watch::Sender::new(false),
     });
     if let Some((tasks, limit)) = proxy.tasks.clone().zip(memory) {
-        runtime.spawn(overload::shed(Arc::clone(&proxy), tasks, limit));
+        let proxy = Arc::clone(&proxy);
+        std::thread::Builder::new().name("overload".into()).spawn(move || overload::shed(&proxy, &tasks, limit))?;
     }
     let result = runtime.block_on(serve(&proxy, listeners));
     proxy.log.flush();
@@ -119,7 +129,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         };
     }
     handover::signal(io::stdin())?;
-    accepting.spawn(show_life(Arc::clone(proxy)));
+    tokio::spawn(show_life(Arc::clone(proxy)));
     let retired = Arc::clone(proxy);
     std::thread::Builder::new().spawn(move || {
         let _ = handover::wait(io::stdin());
@@ -151,13 +161,8 @@ async fn show_life(proxy: Arc<Proxy>) {
 pub(crate) async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListener) {
     loop {
         match listener.accept().await {
-            Ok((socket, peer)) => {
-                // A socket for both families shows IPv4 addresses as IPv6 ones.
-                let address = peer.ip().to_canonical();
-                if let Some(task) = spawn_connection(Arc::clone(&proxy), &port, socket, address) {
-                    proxy.charge(address, &task);
-                }
-            }
+            // A socket for both families shows IPv4 addresses as IPv6 ones.
+            Ok((socket, peer)) => drop(spawn_connection(Arc::clone(&proxy), &port, socket, peer.ip().to_canonical())),
             // The usual cause is a lack of file descriptors, which ends when connections do.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
@@ -177,10 +182,11 @@ fn spawn_connection(proxy: Arc<Proxy>, port: &Arc<str>, socket: TcpStream, peer:
         Mesh::NAME => proxy.strangers.take(peer, &Gateway { connections: STRANGERS, ..Gateway::default() }),
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
+    let (own, client) = (Arc::clone(&proxy), (peer, Arc::clone(&slot.unread)));
     Some(match &**port {
         Mesh::NAME => tokio::spawn(mesh::serve_inbound(proxy, socket, slot)),
-        Gateway::HTTP => tokio::spawn(http::serve_plain(proxy, socket, slot, Role::Gateway)),
-        Gateway::HTTPS => tokio::spawn(http::serve_tls(proxy, socket, slot)),
-        _ => tokio::spawn(stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
+        Gateway::HTTP => own.spawn_for(client, http::serve_plain(proxy, socket, slot, Role::Gateway)),
+        Gateway::HTTPS => own.spawn_for(client, http::serve_tls(proxy, socket, slot)),
+        _ => own.spawn_for(client, stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
     })
 }

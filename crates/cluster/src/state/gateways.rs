@@ -41,11 +41,13 @@ impl State {
         if is_same { Vec::new() } else { self.nodes.keys().cloned().collect() }
     }
 
-    /// Returns the gateways that use a secret.
+    /// Returns the gateways that use a secret. Those that Envoy serves get no secrets from the cluster.
     pub(super) fn gateways_with(&self, id: &SecretId) -> Vec<ServiceName> {
         let services = self.spec.iter().flat_map(|spec| &spec.services);
         let users = services.filter(|(name, service)| {
-            let Some(gateway) = service.gateway.as_ref().filter(|_| service.namespace == id.namespace) else {
+            let Some(gateway) =
+                service.gateway.as_ref().filter(|_| service.daemon && service.namespace == id.namespace)
+            else {
                 return false;
             };
             gateway.secret_names().contains(&id.name) || gateway.acme(name).is_some_and(|(_, own)| own == id.name)

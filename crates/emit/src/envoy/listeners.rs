@@ -6,7 +6,7 @@ use super::routes::content_type;
 use super::{Delivery, EnvoyGateway, client_rules, seconds, socket, typed, xds_source};
 
 /// The headers that services believe, and that clients must not set.
-const FORGEABLE: [&str; 8] = [
+const FORGEABLE: [&str; 12] = [
     "forwarded",
     "proxy",
     "x-real-ip",
@@ -15,6 +15,10 @@ const FORGEABLE: [&str; 8] = [
     "x-forwarded-prefix",
     "x-forwarded-uri",
     "x-forwarded-method",
+    "x-forwarded-port",
+    "x-forwarded-scheme",
+    "x-forwarded-server",
+    "x-forwarded-ssl",
 ];
 
 impl EnvoyGateway<'_> {

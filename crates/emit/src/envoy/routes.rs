@@ -10,6 +10,8 @@ use super::{EnvoyGateway, client_rules, seconds, secret_file, typed};
 /// tell, so it refuses all. Each expression is short, because Envoy limits their size.
 const AMBIGUOUS: [&str; 2] =
     [r".*(;|\\|//|/\.\.?(/|$)).*", r"(?i).*%(00|2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae]).*"];
+/// A name or an address with at most a port. Any other would miss the routes of its host, though a service may read it as that host.
+const PLAIN_HOST: &str = r"([\w-]+(\.[\w-]+)*|\[[0-9A-Fa-f:.]+\])(:\d+)?";
 
 pub(super) fn content_type(page: &Page) -> &'static str {
     if page.text.trim_start().starts_with('<') { "text/html; charset=utf-8" } else { "text/plain; charset=utf-8" }
@@ -31,6 +33,8 @@ impl EnvoyGateway<'_> {
             let refusal =
                 |regex| json!({"match": {"safe_regex": {"regex": regex}}, "direct_response": {"status": 400}});
             let mut routes = Vec::from(AMBIGUOUS.map(refusal));
+            let odd_host = json!({"name": ":authority", "invert_match": true, "string_match": {"safe_regex": {"regex": PLAIN_HOST}}});
+            routes.push(json!({"match": {"prefix": "", "headers": [odd_host]}, "direct_response": {"status": 400}}));
             for route in hosts.into_iter().filter_map(|host| by_host.get(host?)).flatten() {
                 match https.and_then(|https| https.number()) {
                     Some(https) => routes.push(json!({"match": matcher(route), "redirect": to_https(https)})),

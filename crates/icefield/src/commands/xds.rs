@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -87,18 +87,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
         let spec = client.spec().await?.filter(|spec| spec.gateways().any(|(own, _)| *own == name));
         let spec = spec.ok_or_else(|| CommandError::new(format!("there is no gateway {name}")))?;
         let mut source =
-            FollowedGateway { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None };
+            FollowedGateway { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None, notes: Vec::new() };
         source.follow_endpoints().await?;
-        source
-            .gateway()
-            .into_iter()
-            .flat_map(|gateway| gateway.notes(&source.spec))
-            .for_each(|note| tracing::warn!("{note}"));
+        source.tell_notes();
         let listener = TcpListener::bind(arguments.listen).await;
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
         let resources = watch::Sender::new(Arc::new(source.resources()));
-        let router = Router::new().route("/v3/{kind}", post(discover)).with_state(resources.subscribe());
+        let router = Router::new().route("/v3/{kind}", post(discover)).with_state((resources.subscribe(), Arc::default()));
         output::line(&format!("the gateway {} is served by xDS at {}", source.name, listener.local_addr()?))?;
         tokio::select! {
             () = icefield_listen::serve(listener, Security::Plain, LIMITS, Arc::new(XdsHost(router)), std::future::pending()) => {}
@@ -129,6 +125,8 @@ struct FollowedGateway {
     spec: Spec,
     endpoints: BTreeMap<ServiceName, Vec<Endpoint>>,
     mark: Option<icefield_api::EndpointMark>,
+    /// The notes that were printed last.
+    notes: Vec<String>,
 }
 
 impl FollowedGateway {
@@ -141,6 +139,13 @@ impl FollowedGateway {
     /// Returns its resources, which are none once it is no longer declared.
     fn resources(&self) -> EnvoyResources {
         self.gateway().map(|gateway| gateway.resources()).unwrap_or_default()
+    }
+
+    /// Prints the files that Envoy needs and the settings that it lacks, as far as they are new.
+    fn tell_notes(&mut self) {
+        let notes = self.gateway().map(|gateway| gateway.notes(&self.spec)).unwrap_or_default();
+        notes.iter().filter(|note| !self.notes.contains(note)).for_each(|note| tracing::warn!("{note}"));
+        self.notes = notes;
     }
 
     async fn follow_endpoints(&mut self) -> Result<(), ClientError> {
@@ -158,6 +163,7 @@ impl FollowedGateway {
             if result.is_ok() && read.elapsed() >= ROUTES {
                 read = Instant::now();
                 result = self.client.spec().await.map(|spec| spec.into_iter().for_each(|spec| self.spec = spec));
+                self.tell_notes();
             }
             if let Err(error) = result {
                 tracing::warn!("Envoy keeps what it has: {error}");
@@ -189,9 +195,34 @@ fn joined(new: &[Value], old: &[Value], key: &str) -> Vec<Value> {
     by_name.into_values().cloned().collect()
 }
 
+/// The last version that was offered of each kind of resource, with the time of the last offer and their number.
+#[derive(Default)]
+struct Offers(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
+
+impl Offers {
+    /// Counts an offer. An Envoy that refuses one asks again at once and gives no reason, so repetitions are slowed down and reported.
+    async fn pace(&self, kind: &'static str, version: &str) {
+        let count = {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = all.get(kind).filter(|(last, at, _)| last == version && at.elapsed() < 2 * ROUTES);
+            let count = last.map_or(1, |(.., count)| count.saturating_add(1));
+            all.insert(kind, (version.to_owned(), Instant::now(), count));
+            count
+        };
+        if count == 5 {
+            tracing::warn!(
+                "Envoy refuses the new {kind}, and keeps the old one; its log says why. Are the files in secrets/ there?"
+            );
+        }
+        if count > 3 {
+            sleep(ROUTES / 2).await;
+        }
+    }
+}
+
 /// Answers a request once its resources have another version than Envoy has.
 async fn discover(
-    State(mut served): State<watch::Receiver<Arc<EnvoyResources>>>,
+    State((mut served, offers)): State<(watch::Receiver<Arc<EnvoyResources>>, Arc<Offers>)>,
     Path(kind): Path<String>,
     Json(request): Json<DiscoveryRequest>,
 ) -> Result<Json<Value>, StatusCode> {
@@ -214,6 +245,10 @@ async fn discover(
                 of_kind(&served.borrow_and_update()).iter().filter(is_wanted).cloned().collect();
             let version = Revision::of(&resources).to_string();
             if version != request.version_info {
+                // Endpoints are asked for service by service, and are never refused.
+                if key == "name" {
+                    offers.pace(message, &version).await;
+                }
                 resources.iter_mut().for_each(|one| one["@type"] = type_url.as_str().into());
                 return Some(json!({"version_info": version, "type_url": type_url, "resources": resources}));
             }

@@ -177,6 +177,7 @@ impl Body for Download {
         }
         let polled = Pin::new(&mut self.content).poll_frame(context);
         self.exchange.set_waiting(polled.is_pending());
+        self.exchange.set_unread(polled.is_ready());
         if let Poll::Ready(Some(Ok(frame))) = &polled {
             self.exchange.bytes += length(frame);
         }

@@ -40,6 +40,7 @@ pub(super) struct Exchange {
     /// The bytes of the answer's body so far.
     pub(super) bytes: u64,
     is_waiting: bool,
+    is_unread: bool,
     /// The room that a request over HTTP/2 takes.
     stream: Option<Slot>,
 }
@@ -62,12 +63,14 @@ pub(super) async fn handle(
         replica: None,
         bytes: 0,
         is_waiting: false,
+        is_unread: false,
         stream: None,
     };
     let is_head = request.method() == Method::HEAD;
     exchange.set_waiting(true);
     let mut response = exchange.answer(table, request).await.unwrap_or_else(Refusal::into_response);
     exchange.set_waiting(false);
+    exchange.set_unread(true);
     exchange.status = Some(response.status());
     correct_length(&mut response, is_head);
     // A replica's version and its own words for the status are not passed on.
@@ -108,6 +111,15 @@ impl Exchange {
         match (std::mem::replace(&mut self.is_waiting, for_replica), for_replica) {
             (false, true) => self.connection.waiting.fetch_add(1, Relaxed),
             (true, false) => self.connection.waiting.fetch_sub(1, Relaxed),
+            _ => return,
+        };
+    }
+
+    /// Records if a part of the answer waits for the client.
+    pub(super) fn set_unread(&mut self, is_unread: bool) {
+        match (std::mem::replace(&mut self.is_unread, is_unread), is_unread) {
+            (false, true) => self.connection.slot.unread.fetch_add(1, Relaxed),
+            (true, false) => self.connection.slot.unread.fetch_sub(1, Relaxed),
             _ => return,
         };
     }
@@ -222,6 +234,7 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.set_waiting(false);
+        self.set_unread(false);
         let count = |count: u32| {
             if self.status.is_none() || self.connection.is_abusive() {
                 count.checked_add(1)

@@ -179,8 +179,8 @@ fn open_websocket(
 ) {
     let replica = hyper::upgrade::on(&mut *response);
     let content = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
-    let (proxy, address) = (Arc::clone(&connection.proxy), connection.slot.address);
-    let task = tokio::spawn(async move {
+    let (proxy, owner) = (Arc::clone(&connection.proxy), (connection.slot.address, Arc::default()));
+    proxy.spawn_for(owner, async move {
         if let Ok((client, replica)) = tokio::try_join!(client, replica) {
             let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
             tokio::select! {
@@ -191,5 +191,4 @@ fn open_websocket(
         // Until here it counts as a connection of the client and as load of the replica.
         drop((connection, content));
     });
-    proxy.charge(address, &task);
 }
