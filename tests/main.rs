@@ -12,6 +12,7 @@ mod control_group;
 mod systemd;
 
 mod applying;
+mod autoscaling;
 mod bad_input;
 mod bases;
 mod builders;

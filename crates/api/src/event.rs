@@ -51,11 +51,13 @@ pub enum EventKind {
     Objective,
     /// A service has made a call that no rule of the mesh allows.
     Mesh,
+    /// The cluster has changed a service's number of replicas, proposes that, or cannot follow its load.
+    Scale,
 }
 
 impl EventKind {
     /// All kinds.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Apply,
         Self::Placement,
         Self::Replica,
@@ -68,6 +70,7 @@ impl EventKind {
         Self::Note,
         Self::Objective,
         Self::Mesh,
+        Self::Scale,
     ];
 
     /// Returns the kind's word in JSON.
@@ -85,6 +88,7 @@ impl EventKind {
             Self::Note => "note",
             Self::Objective => "objective",
             Self::Mesh => "mesh",
+            Self::Scale => "scale",
         }
     }
 }

@@ -7,6 +7,7 @@ mod access;
 mod agent_url;
 mod apply;
 mod audit;
+mod autoscaling;
 mod base;
 mod bounded;
 mod checked_text;
@@ -70,6 +71,9 @@ pub use access::Access;
 pub use agent_url::{AgentUrl, InvalidAgentUrl};
 pub use apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
 pub use audit::{AuditBreak, AuditEntry, AuditFacts, AuditLog};
+pub use autoscaling::{
+    ExpectedLoad, Forecast, ForecastUse, Hindrance, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingRule,
+};
 pub use base::{BaseHistory, BaseRolloutAnswer, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState};
 pub use checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use closure_peers::{ClosurePeer, ClosurePeers};

@@ -19,17 +19,17 @@ use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
     BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, DeniedCalls, Done, DrainReport, EndedLogs,
     EndpointChanges, EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest,
-    Follows, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory,
-    JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginAnswer,
-    LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer,
-    NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer, RebalanceProposal,
-    RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, Releases, RenewAnswer,
-    RenewRequest, Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory,
-    RotateRequest, RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer,
-    SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest,
-    ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status, Text, TimeSeries,
-    TrustAnswer, TypedOperation, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice,
-    VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
+    Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
+    JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis,
+    LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas, NodeSample, NodeSecrets,
+    NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer,
+    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, Releases,
+    RenewAnswer, RenewRequest, Replay, Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer,
+    RolloutHistory, RotateRequest, RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets,
+    SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate,
+    ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status,
+    Text, TimeSeries, TrustAnswer, TypedOperation, Usage, UserTokenRequest, UserTokenRotation, UserTokens,
+    VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
 /// The query of an operation that reads something.
@@ -337,6 +337,12 @@ operations! {
     GetKpis() -> Kpis = get("kpis", "/v1/kpis", Viewer, Compute).works_for(60).query(&[
         ("service", "Only this service."),
         ("since", "The length of the time until now, such as `7d`; 24 hours by default."),
+    ]);
+    /// Returns the expected load of a service whose number of replicas the cluster chooses.
+    GetForecast() -> Forecast = get("forecast", "/v1/services/{service}/forecast", Viewer, Compute).works_for(60);
+    /// Runs the history of a service through the rules for its number of replicas.
+    GetReplay() -> Replay = get("replay", "/v1/services/{service}/replay", Viewer, Compute).works_for(60).query(&[
+        ("days", "The number of the service's days until now; 7 by default, at most 30."),
     ]);
     /// Lists the blocks of this server's history.
     ListBlocks() -> HistoryBlocks = get("blocks", "/v1/blocks", Server, Read).local().query(&[("recent", "`true` for only those of the last half hour.")]);

@@ -104,6 +104,9 @@ pub struct ServiceStatus {
     pub priority: i32,
     /// The wanted number of replicas; for a daemon, the number of nodes that fit.
     pub desired: u32,
+    /// The fewest and the most replicas, if the cluster chooses their number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto: Option<[u32; 2]>,
     /// The override of the number of replicas, if it is not the file's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<Scale>,

@@ -26,6 +26,7 @@ mod push;
 mod raft_writes;
 mod random;
 mod replica_kill;
+mod right_size;
 mod roadef;
 mod rollout;
 mod scale;
@@ -260,6 +261,9 @@ enum Figure {
     /// The gateway beside Envoy, HAProxy and nginx, the mesh beside two HAProxies, and requests that fail during changes. Needs root,
     /// two processors, those three programs and h2load
     Traffic(traffic::TrafficArguments),
+    /// Rules for the number of replicas: on public traces (goal less unused capacity than HPA's, and more lost demand on none), the time
+    /// to decide for 10,000 services (goal 1 s), and examples/rush
+    RightSize(right_size::RightSizeArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise
     Abuse {
@@ -358,6 +362,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             Figure::Push(arguments) => print(common, &push::measure(common, arguments).await?),
             Figure::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),
+            Figure::RightSize(arguments) => print(common, &right_size::measure(common, arguments).await?),
             Figure::Abuse { requests, seed } => {
                 let abuse = abuse::measure(common, *requests, *seed).await?;
                 print(common, &abuse).and_then(|()| abuse.verdict())

@@ -6,7 +6,7 @@ use clap::Command;
 pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
     ("Start here", &["dev", "check", "docs", "login", "import", "completions"]),
     ("Look at a cluster", &["status", "watch", "logs", "explain", "events", "history", "show", "diff"]),
-    ("See how well it does", &["dashboard", "kpi", "metrics"]),
+    ("See how well it does", &["dashboard", "kpi", "metrics", "forecast", "replay"]),
     ("Reach into running replicas", &["exec", "cp", "port-forward", "top"]),
     (
         "Change a cluster",

@@ -287,6 +287,10 @@ impl<'c, 'v> Arg<'c, 'v> {
         }
     }
 
+    pub(crate) fn is_component(&self) -> bool {
+        ComponentRef::from_value(self.value).is_some()
+    }
+
     /// Reads a component, which another function of the language made. `wanted` says which functions are allowed.
     pub(crate) fn component<T>(&self, wanted: &str, pick: impl FnOnce(Component) -> Option<T>) -> Option<T> {
         let found = ComponentRef::from_value(self.value).and_then(|component| self.session.component(component.number));

@@ -1,6 +1,7 @@
 //! The functions that Icefield adds to Starlark, one file for each topic. Each entry contains its documentation
 //! and its code.
 
+mod auto;
 mod base;
 mod cluster;
 mod condition;
@@ -82,6 +83,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &machine::NODE,
     &machine::POOL,
     &service::SERVICE,
+    &auto::AUTO,
     &job::JOB,
     &job::CRON,
     &run::EXEC,

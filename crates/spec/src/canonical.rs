@@ -7,9 +7,14 @@ impl Spec {
         serde_json::to_string(self).expect("a spec can be written as JSON")
     }
 
-    /// Returns the revision of the whole spec: the hash of its canonical JSON.
+    /// Returns the revision of the whole spec: the hash of its canonical JSON, without the numbers of replicas that the cluster chooses.
     pub fn revision(&self) -> Revision {
-        Revision::of(self)
+        if !self.services.values().any(crate::Service::is_autoscaled) {
+            return Revision::of(self);
+        }
+        let mut declared = self.clone();
+        declared.reset_autoscaled();
+        Revision::of(&declared)
     }
 
     /// Reads a spec from JSON and validates it.

@@ -11,6 +11,7 @@
 
 mod amount;
 mod attribute_path;
+mod autoscale;
 mod base;
 mod canonical;
 mod capability;
@@ -82,6 +83,7 @@ mod volume;
 
 pub use amount::Amount;
 pub use attribute_path::{AttributePath, InvalidAttributePath};
+pub use autoscale::{Autoscale, InvalidLevel, Level, LoadTarget};
 pub use base::{Base, NixModule, TimeSync};
 pub use capability::{Capability, InvalidCapability};
 pub use condition::Condition;

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allow, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules, Unit, Update,
+    Allow, Autoscale, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules,
+    Unit, Update,
 };
 
 /// A program that runs continuously, with a number of replicas.
@@ -16,6 +17,9 @@ pub struct Service {
     /// The number of replicas. Zero switches the service off. A daemon has no number.
     #[serde(default)]
     pub replicas: u32,
+    /// The settings by which the cluster chooses that number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
     /// True if the service runs one replica on every node that its rules admit, instead of a fixed number.
     #[serde(default, skip_serializing_if = "is_false")]
     pub daemon: bool,
@@ -66,6 +70,7 @@ impl Service {
     pub fn new(replicas: u32, unit: Unit) -> Self {
         Self {
             replicas,
+            autoscale: None,
             daemon: false,
             namespace: None,
             priority: 0,

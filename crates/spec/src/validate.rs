@@ -2,6 +2,7 @@
 
 mod advice;
 mod affinity;
+mod autoscale;
 mod bases;
 mod conditions;
 mod cycles;

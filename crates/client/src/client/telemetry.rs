@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_api::operations::{
-    Apply, GetBlock, GetKpis, GetMetrics, GetNodeMetrics, GetNodePlan, GetReplicaMetrics, ListBlocks,
+    Apply, GetBlock, GetForecast, GetKpis, GetMetrics, GetNodeMetrics, GetNodePlan, GetReplay, GetReplicaMetrics,
+    GetSeries, ListBlocks,
 };
-use icefield_api::{ApplyRequest, ApplyResponse, BlockPage, HistoryBlocks, Kpis, TraceParent};
+use icefield_api::{
+    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, Kpis, Replay, TimeSeries, TraceParent,
+};
 use icefield_plan::{Generation, GenerationNumber, ReplicaId};
 use icefield_spec::{Millis, Name, ServiceName};
 use reqwest::Response;
@@ -45,6 +48,21 @@ impl Client {
     /// Returns the key performance indicators of one service or of all, over the time `since`.
     pub async fn kpis(&self, service: Option<&ServiceName>, since: Millis) -> Result<Kpis, ClientError> {
         self.answer(self.prepare(GetKpis, [], &())?.query("since", since).query_if("service", service)).await
+    }
+
+    /// Returns the measurements of a service over the time `since`.
+    pub async fn service_series(&self, service: &ServiceName, since: Millis) -> Result<TimeSeries, ClientError> {
+        self.answer(self.prepare(GetSeries, [], &())?.query("service", service).query("since", since)).await
+    }
+
+    /// Returns the expected load of a service.
+    pub async fn forecast(&self, service: &ServiceName) -> Result<Forecast, ClientError> {
+        self.call(GetForecast, [service], &()).await
+    }
+
+    /// Runs the last `days` of a service through the rules for its number of replicas.
+    pub async fn replay(&self, service: &ServiceName, days: u32) -> Result<Replay, ClientError> {
+        self.answer(self.prepare(GetReplay, [service], &())?.query("days", days)).await
     }
 
     /// Lists the blocks of a server's history: all, or the `recent` ones.

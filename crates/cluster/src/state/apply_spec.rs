@@ -81,19 +81,26 @@ impl State {
 
     /// Puts a spec in force without updating the nodes' plans. Returns the events that the caller must log.
     pub(crate) fn take_up(&mut self, version: StateVersion, at: Timestamp, spec: ResolvedSpec) -> EventBatch {
-        let spec = Arc::new(spec.into_spec());
+        let (spec, mut events) = (spec.into_spec(), EventBatch::new(at));
+        let (revision, services, nodes) = (spec.revision(), spec.services.len() as u64, spec.node_count());
+        self.add_to_history(version, at, revision, self.spec.clone().as_deref(), &spec);
+        events.add(EventDetails::Spec(SpecEvent::Applied { revision, services, nodes }));
+        self.replace_spec(version, Arc::new(spec), events)
+    }
+
+    /// Does the same without an entry in the history. Returns `events` with more.
+    pub(super) fn replace_spec(
+        &mut self,
+        version: StateVersion,
+        spec: Arc<Spec>,
+        mut events: EventBatch,
+    ) -> EventBatch {
+        let at = events.at();
         self.leave_undeclared_volumes(at, &spec);
         let before = self.spec.replace(Arc::clone(&spec));
         self.shorten_lease(at, before.as_deref(), &spec);
-        let revision = spec.revision();
-        self.add_to_history(version, at, revision, before.as_deref(), &spec);
-
         let is_ordered = self.orders_rollouts();
         let is_named = self.is_named();
-        let mut events = EventBatch::new(at);
-        let services = spec.services.len() as u64;
-        let nodes = spec.node_count();
-        events.add(EventDetails::Spec(SpecEvent::Applied { revision, services, nodes }));
         for (name, service) in &spec.services {
             let declared_before = before.as_ref().and_then(|before| before.services.get(name));
             let anew = declared_before != Some(service);

@@ -112,7 +112,7 @@ impl super::State {
         // The spec has the numbers of replicas of its file. Numbers that others have set must not count as this
         // author's change.
         let mut spec = spec.clone();
-        self.scales.fill_in(&mut spec);
+        self.fill_in_replicas(&mut spec);
         let mut outside = crate::access::changes_outside(self.spec.as_deref(), &spec, &author.namespaces);
         if outside.is_empty() {
             return Ok(());

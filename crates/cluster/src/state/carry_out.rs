@@ -143,6 +143,7 @@ impl State {
             }
             Command::Steer { at, service, action } => self.steer(version, at, &service, action),
             Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
+            Command::Autoscale { at, changes } => Ok(self.autoscale(version, at, changes)),
             Command::Base { at, base, to, seen, step } => {
                 self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
             }

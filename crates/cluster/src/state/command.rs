@@ -9,7 +9,7 @@ use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, S
 use serde::{Deserialize, Serialize};
 
 use super::expected::{ExpectedState, Outdated};
-use super::{BaseStep, JobStep, Refusal, SecretStep, TroubleStep, TrustStep, VolumeStep};
+use super::{BaseStep, JobStep, Refusal, ReplicaChange, SecretStep, TroubleStep, TrustStep, VolumeStep};
 
 /// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
 /// server that proposed the command. No field may be called like one of [`super::Proposal`], which they are written beside.
@@ -147,6 +147,13 @@ pub enum Command {
         service: ServiceName,
         /// The number; `None` for the number in the file.
         replicas: Option<u32>,
+    },
+    /// Sets the numbers of replicas that the leader has chosen by the load. Only from version 12 of the commands on.
+    Autoscale {
+        /// The time.
+        at: Timestamp,
+        /// The changes. Those that no longer fit the state are left out.
+        changes: Vec<ReplicaChange>,
     },
     /// Takes a step of a base's rollout, or carries out a user's action on it.
     Base {

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use icefield_api::{PlannedScale, Scale, StateVersion};
-use icefield_spec::{ServiceName, Spec, Timestamp};
+use icefield_spec::{Service, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, SpecEvent};
-use super::{Effect, Refusal, SpecRefusal, State, Unknown};
+use super::{AUTOSCALED, Effect, Refusal, SpecRefusal, State, Unknown};
 
 /// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
 /// the scale.
@@ -44,21 +44,13 @@ impl Scales {
         Self(self.0.iter().filter(lasts).map(|(name, scale)| (name.clone(), scale.clone())).collect())
     }
 
-    /// Writes the numbers into `spec`, which must have those of its file.
-    pub(crate) fn fill_in(&self, spec: &mut Spec) {
-        for (name, scale) in self.lasting(spec).0 {
-            if let Some(service) = spec.services.get_mut(&name) {
-                service.replicas = scale.replicas;
-            }
-        }
-    }
-
     /// Returns `spec` with the numbers of its file instead of the scaled ones.
     pub(super) fn taken_out(&self, spec: &Arc<Spec>) -> Arc<Spec> {
-        if self.is_empty() {
+        if self.is_empty() && !spec.services.values().any(Service::is_autoscaled) {
             return Arc::clone(spec);
         }
         let mut spec = Spec::clone(spec);
+        spec.reset_autoscaled();
         for (name, scale) in &self.0 {
             if let Some(service) = spec.services.get_mut(name) {
                 service.replicas = scale.declared;
@@ -99,7 +91,10 @@ impl State {
         }
         declared.replicas = match (replicas, self.scales.get(service)) {
             (Some(replicas), _) => replicas,
-            (None, Some(scale)) => scale.declared,
+            (None, Some(scale)) => {
+                declared.autoscale.as_ref().map_or(scale.declared, |auto| auto.clamp(scale.replicas))
+            }
+            (None, None) if declared.autoscale.is_some() => declared.replicas,
             (None, None) => {
                 let service = service.clone();
                 let replicas = declared.replicas;
@@ -121,18 +116,31 @@ impl State {
         let number = |spec: &Spec| spec.services.get(service).map_or(0, |service| service.replicas);
         let before = self.spec.as_deref().map_or(0, number);
         let after = number(&spec);
-        if before == after {
+        let min = spec.services.get(service).and_then(|service| service.autoscale.as_ref()).map(|auto| auto.min);
+        let declared = min.or(self.scales.get(service).map(|scale| scale.declared)).unwrap_or(before);
+        // Any number of a person stops the autoscaler, even the one that the service has.
+        let is_reset = if min.is_some() { replicas.is_none() } else { after == declared };
+        if before == after && is_reset == self.scales.get(service).is_none() {
             return Ok(Effect::Nothing);
         }
-        let declared = self.scales.get(service).map_or(before, |scale| scale.declared);
+        let former = self.spec.clone();
         let events = self.take_up(version, at, spec.resolve());
+        if self.commands >= AUTOSCALED {
+            self.refresh(&self.with_other_mesh(former.as_deref()));
+        }
         self.log_all(events);
         if let Some(entry) = self.history.back_mut() {
             entry.scaled_to = Some(after);
+            if before == after {
+                entry.changed = vec![service.clone()];
+            }
         }
-        let event = if after == declared {
+        let event = if is_reset {
             self.scales.0.remove(service);
-            SpecEvent::Unscaled { service: service.clone(), replicas: after }
+            match min {
+                Some(_) => SpecEvent::Unpinned { service: service.clone() },
+                None => SpecEvent::Unscaled { service: service.clone(), replicas: after },
+            }
         } else {
             self.scales.0.insert(service.clone(), Scale { replicas: after, declared, at, by: None });
             SpecEvent::Scaled { service: service.clone(), from: before, to: after, declared }

@@ -31,6 +31,7 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let mut declared = if same { Vec::new() } else { changes(state.spec.as_deref(), spec) };
     declared.extend(volume_changes(state, &next));
     let moved = if same { &[] } else { solution.changes.as_slice() };
+    solution.unplaced.retain(|unplaced| !state.is_on_trial(&unplaced.replica));
     let mut report = report(declared, moved, &placement, &solution.unplaced);
     let in_force = state.history.back().map(|entry| entry.revision);
     report.basis = Some(PlanBasis { spec: in_force, plan: Some(report.hash()), event: state.last_event });

@@ -48,6 +48,7 @@ pub(super) fn service_status(
         namespace: declared.and_then(|service| service.namespace.clone()),
         priority: declared.map_or(0, |service| service.priority),
         desired: u32::try_from(own.len()).unwrap_or(u32::MAX),
+        auto: declared.and_then(|service| service.autoscale.as_ref()).map(|auto| [auto.min, auto.max]),
         scale: state.scales.get(name).cloned(),
         running: counted(&|row| row.state.is_running()),
         healthy: counted(&healthy),

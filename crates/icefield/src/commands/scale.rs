@@ -46,7 +46,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
             }
             Err(error) => return Err(explained(&client, service, error).await),
         };
+        let is_auto = client
+            .spec()
+            .await?
+            .is_some_and(|spec| spec.services.get(service).is_some_and(|own| own.autoscale.is_some()));
         output::line(&match &answer.scale {
+            Some(_) if is_auto => format!(
+                "{service} keeps {} until `icefield scale {service} --reset`",
+                render::count(answer.replicas.into(), "replica")
+            ),
+            None if is_auto => format!("the number of replicas of {service} is left to auto() again"),
             Some(scale) => render::scaled(service, scale),
             None => format!("{service} has the {} of its file", render::count(answer.replicas.into(), "replica")),
         })?;

@@ -10,7 +10,7 @@ use crate::render::Table;
 pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
     let subject = match event.kind {
         EventKind::Apply | EventKind::Rollout | EventKind::Job => style(&event.subject).cyan(),
-        EventKind::Placement => style(&event.subject).blue(),
+        EventKind::Placement | EventKind::Scale => style(&event.subject).blue(),
         EventKind::Replica => style(&event.subject).yellow(),
         EventKind::Node | EventKind::Leader | EventKind::Trust | EventKind::Secret => style(&event.subject).magenta(),
         EventKind::Objective | EventKind::Mesh => style(&event.subject).red(),

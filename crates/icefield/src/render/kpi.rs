@@ -68,7 +68,7 @@ fn percent(share: f64) -> String {
     format!("{}%", (share * 1e5 + 1e-6).floor() / 1e3)
 }
 
-fn seconds(seconds: f64) -> String {
+pub(super) fn seconds(seconds: f64) -> String {
     let units =
         [(172_800.0, 86_400.0, "d"), (7_200.0, 3_600.0, "h"), (120.0, 60.0, "m"), (1.0, 1.0, "s"), (1e-3, 1e-3, "ms")];
     let (_, size, unit) = units.into_iter().find(|(from, ..)| seconds >= *from).unwrap_or((0.0, 1e-6, "µs"));

@@ -1,6 +1,7 @@
 //! Turns answers into text for people. Nothing here speaks to a cluster or prints.
 
 mod audit;
+mod autoscale;
 mod bases;
 mod commands;
 mod count;
@@ -34,6 +35,7 @@ mod trust;
 mod volumes;
 
 pub(crate) use audit::audit_entry;
+pub(crate) use autoscale::{forecast, replay};
 pub(crate) use bases::{base_history, bases, node_history};
 pub(crate) use commands::commands_markdown;
 pub(crate) use count::count;

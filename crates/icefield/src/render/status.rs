@@ -95,7 +95,10 @@ pub(crate) fn services(services: &[ServiceStatus]) -> String {
             0 => format!("{}/{}", service.healthy, service.desired),
             _ => format!("?/{}", service.desired),
         };
-        scales.extend(service.scale.as_ref().map(|scale| format!("{}\n", scaled(&service.name, scale))));
+        scales.extend(service.scale.as_ref().map(|scale| match service.auto {
+            Some(_) => format!("{}: {}\n", service.name, icefield_api::Hindrance::Pinned),
+            None => format!("{}\n", scaled(&service.name, scale)),
+        }));
         let healthy = match service.healthy {
             _ if service.unknown > 0 => style(healthy).yellow(),
             n if n >= service.desired => style(healthy).green(),
@@ -106,7 +109,11 @@ pub(crate) fn services(services: &[ServiceStatus]) -> String {
             Some(rollout) => (rollout_state(rollout.state).to_string(), rollout.message.clone()),
             None => (String::new(), String::new()),
         };
-        let healthy = if service.daemon { format!("{healthy} daemon") } else { healthy.to_string() };
+        let healthy = match service.auto {
+            _ if service.daemon => format!("{healthy} daemon"),
+            Some([min, max]) => format!("{healthy} auto {min}-{max}"),
+            None => healthy.to_string(),
+        };
         table.row([
             service.name.to_string(),
             healthy,

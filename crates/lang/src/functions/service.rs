@@ -1,4 +1,4 @@
-use icefield_spec::{Health, Service, Unit, Update};
+use icefield_spec::{Autoscale, Health, Service, Unit, Update};
 
 use super::rule::rules;
 use super::unit::unit;
@@ -22,7 +22,7 @@ pub(crate) static SERVICE: Function = Function {
                 "exec([\"program\", \"argument\"])",
                 "The program: exec(), nix(), nixos(), container() or microvm().",
             ),
-            optional("replicas", "3", "1", "The number of replicas; 0 switches it off."),
+            optional("replicas", "3", "1", "The number of replicas, or auto(); 0 switches it off."),
             optional(
                 "daemon",
                 "True",
@@ -106,7 +106,9 @@ pub(crate) static SERVICE: Function = Function {
         let (unit, named) = unit(call);
         let daemon = call.field_or("daemon", false, |arg| arg.flag());
         let update = update_of(call, &unit);
+        let (replicas, autoscale) = replicas(call, daemon);
         let service = Service {
+            autoscale,
             daemon,
             namespace: steering::namespace(call),
             priority: steering::priority(call),
@@ -116,7 +118,7 @@ pub(crate) static SERVICE: Function = Function {
             named_volume: named_volume(call, named),
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),
-            ..Service::new(replicas(call, daemon), unit)
+            ..Service::new(replicas, unit)
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Service(Box::new(service)));
         Outcome::Nothing
@@ -124,17 +126,23 @@ pub(crate) static SERVICE: Function = Function {
 };
 
 /// Reads the number of replicas. Reports a number that is given for a daemon, which has none.
-fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> u32 {
-    let given = call.field("replicas", |arg| arg.whole(0, i64::from(Service::MAX_REPLICAS)));
+fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
+    let given = call.field("replicas", |arg| match arg.is_component() {
+        true => arg.component("a whole number, or made by auto()", |component| match component {
+            Component::Autoscale(auto) => Some((auto.min, Some(*auto))),
+            _ => None,
+        }),
+        false => Some((arg.whole(0, i64::from(Service::MAX_REPLICAS))?, None)),
+    });
     if !daemon {
-        return given.unwrap_or(1);
+        return given.unwrap_or((1, None));
     }
     if given.is_some() {
         let step = call.step("replicas");
         let message = "a daemon runs once on every node that fits, so it has no number of replicas";
         call.session.report(Report::new(call.location(step), message).help("leave out one of the two".to_owned()));
     }
-    0
+    (0, None)
 }
 
 /// Reads the update strategy of a service. A deadline that is not declared follows from the times that `unit` needs.

@@ -20,6 +20,7 @@ mod admission;
 mod agents;
 mod answer;
 mod app;
+mod autoscale;
 mod bases;
 mod blocking;
 mod body;

@@ -13,9 +13,9 @@ use super::failure::Failure;
 use super::guard::front;
 use super::handler::{Route, route};
 use super::{
-    bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, mesh, metrics, nodes, packages,
-    peers, rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust, usage, volume_moves,
-    volumes,
+    autoscale, bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, mesh, metrics, nodes,
+    packages, peers, rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust, usage,
+    volume_moves, volumes,
 };
 
 /// The OpenAPI document. It is created only once, because it never changes.
@@ -116,6 +116,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(SendSample, series::sample),
         route(GetSeries, series::series),
         route(GetKpis, series::kpis),
+        route(GetForecast, autoscale::forecast),
+        route(GetReplay, autoscale::replay),
         route(ListBlocks, series::blocks),
         route(GetBlock, series::block),
         route(GetService, live::service),

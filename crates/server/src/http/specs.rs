@@ -9,7 +9,7 @@ use icefield_api::{
     UnplacedReplica,
 };
 use icefield_cluster::access::check_overreach;
-use icefield_cluster::state::{ExpectedState, MOVABLE, Outdated, Refusal, ago};
+use icefield_cluster::state::{AUTOSCALED, ExpectedState, GATEWAYS, MOVABLE, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
@@ -211,8 +211,13 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
     let is_new = |service: &icefield_spec::Service| {
         service.unit.run.is_proxy() || !service.allow.is_empty() || service.update.traffic.is_some()
     };
-    if let Some((name, _)) = spec.services.iter().find(|(_, service)| is_new(service))
-        && !app.all_know(icefield_cluster::state::GATEWAYS).await
+    let needed = |service: &icefield_spec::Service| match service.autoscale {
+        Some(_) => Some(AUTOSCALED),
+        None => is_new(service).then_some(GATEWAYS),
+    };
+    if let Some((commands, name)) =
+        spec.services.iter().filter_map(|(name, service)| Some((needed(service)?, name))).max()
+        && !app.all_know(commands).await
     {
         let message = format!("a server is silent, or runs an earlier version that cannot read the service {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));

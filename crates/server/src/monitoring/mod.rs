@@ -1,9 +1,10 @@
 //! A server's work for metrics. Every server keeps the history and copies it from the others (`copy`). The leader also records it
-//! (`record`), raises alerts (`alerts`), and exports metrics (`export`) and the traces of applies (`traces`).
+//! (`record`), raises alerts (`alerts`), chooses numbers of replicas (`autoscale`), and exports metrics (`export`) and the traces of applies (`traces`).
 //!
 //! None of it is needed to run the cluster. So no failure here ends the server, and all that takes time runs on other threads.
 
 mod alerts;
+pub(crate) mod autoscale;
 mod copy;
 mod deliver;
 mod export;
@@ -44,6 +45,8 @@ pub(crate) struct Monitoring {
     /// Limits the scrapes of this server at a time. Each holds a status and a thread.
     pub(crate) scrapes: Arc<Semaphore>,
     recorder: Mutex<Recorder>,
+    /// The services whose number of replicas this leader chooses.
+    autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
     latest: Mutex<Arc<Latest>>,
 }
 
@@ -73,6 +76,7 @@ impl Monitoring {
             step: AtomicU32::new(10),
             scrapes: Arc::new(Semaphore::new(4)),
             recorder: Mutex::default(),
+            autoscalers: Mutex::default(),
             latest: Mutex::default(),
         }
     }
@@ -100,9 +104,11 @@ pub(crate) async fn run(app: Arc<App>) {
             tokio::select! {
                 _ = leader.wait_for(|leader| *leader != term) => {}
                 () = record::run(&app) => {}
+                () = autoscale::learn(&app) => {}
                 () = export::run(&app) => {}
             }
             (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
+            lock(&app.monitoring.autoscalers).clear();
         }
     };
     tokio::join!(lead, copy::run(&app));

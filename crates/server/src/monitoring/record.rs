@@ -11,7 +11,7 @@ use icefield_raft::blocking;
 use icefield_spec::{ServiceName, Spec, Telemetry};
 
 use super::alerts::Alerts;
-use super::{Latest, lock, now};
+use super::{Latest, autoscale, lock, now};
 use crate::http::App;
 
 /// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
@@ -52,14 +52,16 @@ async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<u
     let state = app.state().await.ok()?;
     let spec = Arc::clone(state.spec.as_ref()?);
     let status = app.status(state).await.ok()?;
-    let (declared, before) = (Arc::clone(&spec), app.monitoring.latest());
-    let (mut frame, requests) = blocking(move || {
+    let (declared, before, own) = (Arc::clone(&spec), app.monitoring.latest(), Arc::clone(app));
+    let (mut frame, requests, decided) = blocking(move || {
         let frame = recorder.close(time, &declared, &status);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
-        (frame, requests)
+        let decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame.rows);
+        (frame, requests, decided)
     })
     .await
     .ok()?;
+    decided.propose(app).await;
     alerts.store_in(&mut frame.rows);
     let values = frame.values();
     let Frame { rows, loads, problems } = frame;

@@ -32,6 +32,7 @@ impl<'a> Check<'a> {
         self.affinity(&path, name, &service.rules);
         self.update(&path, service);
         self.monitoring(&path, service);
+        self.autoscale(&path, service);
         self.gateway(&path, name, service);
         self.mesh_service(&path, name, service);
     }

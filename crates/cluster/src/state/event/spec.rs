@@ -2,6 +2,7 @@ use icefield_spec::{Revision, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use crate::count::count;
+use crate::state::ReplicaChange;
 
 /// A change of the spec in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,13 +35,23 @@ pub enum SpecEvent {
         /// The number.
         replicas: u32,
     },
+    /// The cluster has chosen another number of replicas.
+    Autoscaled(ReplicaChange),
+    /// The cluster chooses the number of replicas again.
+    Unpinned {
+        /// The service.
+        service: ServiceName,
+    },
 }
 
 impl SpecEvent {
     pub(super) fn subject(&self) -> String {
         match self {
             Self::Applied { .. } => "spec".into(),
-            Self::Scaled { service, .. } | Self::Unscaled { service, .. } => format!("service {service}"),
+            Self::Scaled { service, .. }
+            | Self::Unscaled { service, .. }
+            | Self::Unpinned { service }
+            | Self::Autoscaled(ReplicaChange { service, .. }) => format!("service {service}"),
         }
     }
 
@@ -54,6 +65,10 @@ impl SpecEvent {
             Self::Scaled { from, to, declared, .. } => {
                 format!("scaled from {from} to {}; its file says {declared}", count((*to).into(), "replica"))
             }
+            Self::Autoscaled(ReplicaChange { from, to, reason, .. }) => {
+                format!("scaled from {from} to {}: {reason}", count((*to).into(), "replica"))
+            }
+            Self::Unpinned { .. } => "its number of replicas is left to auto() again".into(),
             Self::Unscaled { replicas, .. } => {
                 format!("scaled back to the {} of its file", count((*replicas).into(), "replica"))
             }

@@ -135,7 +135,7 @@ impl State {
         namespaces: &BTreeSet<Name>,
         part: Option<&DeclarationName>,
     ) -> Result<ResolvedSpec, Vec<MissingSecret>> {
-        self.scales.fill_in(&mut spec);
+        self.fill_in_replicas(&mut spec);
         let mut missing = self.fill_in_secrets(&mut spec, namespaces, part);
         missing.extend(self.missing_of_gateways(&spec));
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }

@@ -1,0 +1,207 @@
+//! The reasons for the numbers of replicas that the cluster chooses, its forecasts, and replays of the past.
+
+use std::fmt;
+
+use icefield_spec::{Autoscale, Millis, ServiceName, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The reason for a change of a service's number of replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ScaleReason {
+    /// The measured load is off its target.
+    Load {
+        /// The part of the target that needs the most replicas, such as `cpu`.
+        signal: String,
+        /// The load of the replicas before the change, in percent of the target.
+        percent: u32,
+    },
+    /// The load rises so fast that it will be too much before a replica has started.
+    Rising {
+        /// The time until a new replica helps.
+        lead: Millis,
+    },
+    /// On earlier days, the load has risen at this time.
+    Expected {
+        /// The time until a new replica helps.
+        lead: Millis,
+    },
+    /// Replicas that were added fit on no node, or exceed a quota.
+    NoRoom,
+}
+
+impl fmt::Display for ScaleReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Load { signal, percent } => write!(f, "the load is at {percent}% of the target for {signal}"),
+            Self::Rising { lead } => write!(f, "the load is rising, and will need them within {lead}"),
+            Self::Expected { lead } => write!(f, "earlier days say that the load will need them within {lead}"),
+            Self::NoRoom => f.write_str("no node or quota has room for more"),
+        }
+    }
+}
+
+/// The reason why a service has another number of replicas than its load needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Hindrance {
+    /// A part of its target is not measured.
+    Unmeasured,
+    /// Its `max` is too low.
+    AtMax,
+    /// Further replicas have found no room lately.
+    NoRoom,
+    /// A person has set the number.
+    Pinned,
+}
+
+impl fmt::Display for Hindrance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unmeasured => "there are no measurements for its target, so no replica is taken away",
+            Self::AtMax => "its load needs more replicas than its max",
+            Self::NoRoom => "its load needs more replicas than there is room for",
+            Self::Pinned => "`icefield scale` has set its number, which stays until `--reset`",
+        })
+    }
+}
+
+/// A rule for the capacity of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ScalingRule {
+    /// The same number all the time.
+    Fixed,
+    /// The plain rule, which is that of Kubernetes' horizontal autoscaler.
+    Hpa,
+    /// The fixed number, with the size that Kubernetes' vertical autoscaler gives.
+    Vpa,
+    /// The plain rule, and at least what is expected in the next hour, like the predictive scaling of AWS.
+    Predictive,
+    /// The rule that did best on the day before, and forecasts: `auto()`.
+    Icefield,
+}
+
+impl ScalingRule {
+    /// All rules.
+    pub const ALL: [Self; 5] = [Self::Fixed, Self::Hpa, Self::Vpa, Self::Predictive, Self::Icefield];
+
+    /// Returns its name for people.
+    pub const fn name(self) -> &'static str {
+        ["fixed", "HPA", "VPA", "predictive", "Icefield"][self as usize]
+    }
+}
+
+/// The use that is made of a service's forecasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ForecastUse {
+    /// They add replicas.
+    Used,
+    /// The service has `learn = False`.
+    Off,
+    /// It has fewer than two days of history, or its days are not alike.
+    NoPattern,
+    /// Its replicas start faster than its load is measured.
+    QuickStart,
+    /// The last ones were too high.
+    Distrusted,
+}
+
+/// The load that a service has had and is expected to have, and what the cluster does about it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Forecast {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The service.
+    pub service: ServiceName,
+    /// Its settings.
+    pub autoscale: Autoscale,
+    /// Its number of replicas.
+    pub replicas: u32,
+    /// The number that it would have if the cluster acted; absent if it does.
+    pub proposed: Option<u32>,
+    /// The replicas that its load needs now; absent if that is not measured.
+    pub need: Option<f32>,
+    /// The reason why it has another number.
+    pub hindrance: Option<Hindrance>,
+    /// The time for which its rule keeps replicas after they were last needed.
+    pub hold: Millis,
+    /// True if its rule adds replicas while the load rises.
+    pub follows_trend: bool,
+    /// The time within which 99 % of its replicas have started.
+    pub start: Millis,
+    /// The use of its forecasts.
+    pub forecasts: ForecastUse,
+    /// The number of forecasts that have asked for more replicas since this server leads.
+    pub judged: u32,
+    /// The number of those that were too high.
+    pub too_high: u32,
+    /// The last day, oldest first.
+    pub past: Vec<PastLoad>,
+    /// The next day; empty without a pattern.
+    pub expected: Vec<ExpectedLoad>,
+    /// The next changes if the load is as expected: the time of each, and the number of replicas from then on.
+    pub changes: Vec<(Timestamp, u32)>,
+}
+
+/// A part of the past. Each value is the highest in its time, and absent if nothing was measured.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PastLoad {
+    /// The start of the time.
+    pub at: Timestamp,
+    /// The replicas that the load needed.
+    pub need: Option<f32>,
+    /// The healthy replicas.
+    pub healthy: Option<f32>,
+}
+
+/// A part of the future, in the replicas that the load will need.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ExpectedLoad {
+    /// The start of the time.
+    pub at: Timestamp,
+    /// The highest expected need in that time.
+    pub need: f32,
+    /// The bounds within which the past days were for 80 % of the time.
+    pub band: [f32; 2],
+}
+
+/// The results of all rules on a service's own history.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Replay {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The service.
+    pub service: ServiceName,
+    /// The settings for the rules: its own, or the usual ones if it has a fixed number.
+    pub autoscale: Autoscale,
+    /// The number of replicas of [`ScalingRule::Fixed`].
+    pub fixed: u32,
+    /// The time for which there are measurements.
+    pub measured: Millis,
+    /// The time that a replica takes to start.
+    pub start: Millis,
+    /// The share of the demand that may be lost, from 0 to 1.
+    pub budget: f64,
+    /// The result of each rule.
+    pub outcomes: Vec<RuleOutcome>,
+    /// The cheapest rule within the budget that Icefield has, or else the one of those that has lost least.
+    pub proposed: ScalingRule,
+}
+
+/// The result of one rule.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RuleOutcome {
+    /// The rule.
+    pub rule: ScalingRule,
+    /// The mean number of replicas of the declared size, including those that were starting.
+    pub replicas: f64,
+    /// The share of their capacity that was not used, from 0 to 1.
+    pub unused: f64,
+    /// The share of the demand that was beyond the capacity of the ready replicas, from 0 to 1.
+    pub lost: f64,
+    /// The number of changes.
+    pub changes: u32,
+}

@@ -1,0 +1,81 @@
+//! All rules on public traces, with the defaults of Kubernetes: a step of 15 s, a target of 80 %, a hold of five minutes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use icefield_api::ScalingRule;
+use icefield_sizing::{Replayer, Trace};
+use icefield_spec::Autoscale;
+use serde::Serialize;
+
+use crate::Failure;
+
+/// The seconds of a step, and the steps between two values of a trace.
+const STEP: (u32, u16) = (15, 20);
+/// The need at the peak of each trace.
+const PEAK: f32 = 40.0;
+
+/// The results for one time of start, and one guess of the load between two values.
+#[derive(Debug, Serialize)]
+pub(super) struct TraceResults {
+    start_seconds: u32,
+    /// "linear", or "held" if the load jumps.
+    between: &'static str,
+    /// The unused share of the capacity in percent, over all traces together, by rule.
+    unused: BTreeMap<&'static str, f64>,
+    /// The lost share of the demand in percent, by trace and by rule.
+    lost: BTreeMap<String, BTreeMap<&'static str, f64>>,
+    /// The traces on which Icefield loses more than HPA.
+    worse: Vec<String>,
+    met: bool,
+}
+
+pub(super) fn measure(folder: &Path) -> Result<Vec<TraceResults>, Failure> {
+    let mut traces = BTreeMap::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".csv")) else { continue };
+        let value = |line: &str| line.rsplit(',').next()?.trim().parse::<f32>().ok();
+        let values: Vec<f32> = fs::read_to_string(&path)?.lines().filter_map(value).collect();
+        let peak = values.iter().copied().fold(f32::MIN_POSITIVE, f32::max);
+        traces.insert(name.to_owned(), values.iter().map(|value| value / peak * PEAK).collect());
+    }
+    if traces.is_empty() {
+        return Err(format!("{} has no .csv", folder.display()).into());
+    }
+    let cases = ["linear", "held"].into_iter().flat_map(|between| [15, 60, 300].map(|start| (between, start)));
+    Ok(cases.map(|(between, start)| compare(&traces, between, start)).collect())
+}
+
+fn compare(traces: &BTreeMap<String, Vec<f32>>, between: &'static str, start: u32) -> TraceResults {
+    let (auto, percent) = (Autoscale::new(2, 100), |share: f64| (share * 1e6).round() / 1e4);
+    let (mut sums, mut lost, mut worse) = ([[0.0; 2]; ScalingRule::ALL.len()], BTreeMap::new(), Vec::new());
+    for (name, values) in traces {
+        let slope = |pair: &[f32]| if between == "held" { 0.0 } else { (pair[1] - pair[0]) / f32::from(STEP.1) };
+        let needs = values.windows(2).flat_map(|pair| (0..STEP.1).map(move |at| pair[0] + slope(pair) * f32::from(at)));
+        let trace = Trace { start: 0, step: STEP.0, needs: needs.collect() };
+        let outcomes =
+            ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start, fixed: PEAK as u32 }.run(rule));
+        for ([unused, paid], outcome) in sums.iter_mut().zip(&outcomes) {
+            let capacity = outcome.replicas * trace.needs.len() as f64;
+            (*unused, *paid) = (*unused + outcome.unused * capacity, *paid + capacity);
+        }
+        if outcomes[ScalingRule::Icefield as usize].lost > outcomes[ScalingRule::Hpa as usize].lost {
+            worse.push(name.clone());
+        }
+        lost.insert(
+            name.clone(),
+            outcomes.iter().map(|outcome| (outcome.rule.name(), percent(outcome.lost))).collect(),
+        );
+    }
+    let unused = sums.map(|[unused, paid]| unused / paid);
+    TraceResults {
+        start_seconds: start,
+        between,
+        met: worse.is_empty() && unused[ScalingRule::Icefield as usize] < unused[ScalingRule::Hpa as usize],
+        unused: ScalingRule::ALL.iter().zip(unused).map(|(rule, share)| (rule.name(), percent(share))).collect(),
+        lost,
+        worse,
+    }
+}

@@ -1,0 +1,27 @@
+use clap::Args;
+use icefield_spec::ServiceName;
+
+use super::naming::full_name;
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::command_error::CommandError;
+use crate::{connect, output, render};
+
+/// Draws the expected load of a service with auto()
+///
+/// Load is counted in the replicas that it needs. The chart has the last day and, once two days were alike, the next one. `icefield
+/// events --kind scale` has the reason of each change.
+#[derive(Debug, Args)]
+pub(crate) struct ForecastArgs {
+    /// The service
+    service: ServiceName,
+    #[command(flatten)]
+    json: JsonArgs,
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &ForecastArgs) -> Result<u8, CommandError> {
+    let client = connect::require(cluster)?;
+    let forecast = connect::runtime()?.block_on(async {
+        Ok::<_, CommandError>(client.forecast(&full_name(&client, &arguments.service).await?).await?)
+    })?;
+    if arguments.json.json { output::json(&forecast) } else { output::print(&render::forecast(&forecast)) }.map(|()| 0)
+}

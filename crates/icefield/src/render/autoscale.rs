@@ -1,0 +1,105 @@
+use icefield_api::{Forecast, ForecastUse, Replay, ScalingRule};
+use icefield_spec::Autoscale;
+
+use super::kpi::seconds;
+use super::table::Table;
+use super::{count, time};
+use crate::paint::style;
+
+/// The lines of the chart.
+const HEIGHT: u32 = 10;
+
+/// Returns the state of a service's autoscaler, its chart, and the changes to come.
+pub(crate) fn forecast(forecast: &Forecast) -> String {
+    let Forecast { service, autoscale: Autoscale { min, max, .. }, replicas, hold, start, judged, too_high, .. } =
+        forecast;
+    let need = forecast.need.map(|need| format!("; its load needs {need:.1}")).unwrap_or_default();
+    let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
+    let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
+    text.extend(forecast.hindrance.map(|hindrance| format!("{} {hindrance}\n", style("!").yellow())));
+    let rule =
+        if forecast.follows_trend { "brisk: adds replicas while the load rises, and keeps" } else { "plain: keeps" };
+    let forecasts = match forecast.forecasts {
+        ForecastUse::Used => format!("add replicas in time for a start of {start}"),
+        ForecastUse::Off => "none, because of learn = False".into(),
+        ForecastUse::NoPattern => "none, until two days were alike".into(),
+        ForecastUse::QuickStart => "not needed: replicas start faster than the load is measured".into(),
+        ForecastUse::Distrusted => "not used, until they are right again".into(),
+    };
+    let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
+    text += &format!("\n{}\nrule       {rule} them for {hold}\nforecasts  {forecasts}{errors}\n", chart(forecast));
+    for (at, (when, replicas)) in forecast.changes.iter().enumerate() {
+        let title = if at == 0 { "next" } else { "" };
+        text += &format!("{title:<10} {}  {}\n", time(*when, "%H:%M:%S"), count((*replicas).into(), "replica"));
+    }
+    text
+}
+
+/// Draws the last day and the next one. Each value is shown in the line that it is nearest to.
+fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
+    let values = past
+        .iter()
+        .flat_map(|part| [part.need, part.healthy])
+        .flatten()
+        .chain(expected.iter().map(|part| part.band[1]));
+    let highest = values.fold(1.0, f32::max).min(2.0 * autoscale.max as f32).ceil() as u32;
+    let (unit, mut text) = (highest.div_ceil(HEIGHT).max(1), String::new());
+    for level in (1..=highest.div_ceil(unit)).rev().map(|line| line * unit) {
+        let reaches = |value: f32| value >= level as f32 - unit as f32 / 2.0;
+        let before = past.iter().map(|part| match [part.need, part.healthy].map(|value| value.is_some_and(reaches)) {
+            [true, false] => style("▒").red(),
+            [true, true] => style("█"),
+            [false, true] => style("·"),
+            [false, false] => style(" "),
+        });
+        let after = expected.iter().map(|part| match part.band.map(reaches) {
+            [true, _] => style("█").cyan(),
+            [false, true] => style("░").cyan(),
+            [false, false] => style(" "),
+        });
+        let cells = before.chain([style("│").dim()]).chain(after).map(|cell| cell.to_string());
+        text += &format!("{level:>5} {}\n", cells.collect::<String>().trim_end());
+    }
+    let (first, width) =
+        (past.first().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default(), past.len().saturating_sub(1));
+    let last = expected.last().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default();
+    let axis = format!("      {first:<width$}now{last:>width$}");
+    let key = "      █ needed  ▒ needed, but not there  · spare  ░ band of the forecast";
+    format!("{text}{}\n{}\n", style(axis.trim_end()).dim(), style(key).dim())
+}
+
+/// Returns what each rule would have cost and lost, and the declaration for the best one.
+pub(crate) fn replay(replay: &Replay) -> String {
+    let Replay { service, autoscale, fixed, measured, start, budget, outcomes, proposed, .. } = replay;
+    if measured.get() == 0 {
+        return format!("The load of {service} has not been measured yet.\n");
+    }
+    let percent = |share: f64| format!("{}%", (share * 1e4).ceil() / 100.0);
+    let mut table = Table::new(["RULE", "REPLICAS", "UNUSED", "LOST", "CHANGES", "OBJECTIVE"]);
+    for outcome in outcomes {
+        table.row([
+            outcome.rule.name().into(),
+            format!("{:.1}", outcome.replicas),
+            format!("{:.0}%", outcome.unused * 100.0),
+            percent(outcome.lost),
+            outcome.changes.to_string(),
+            if outcome.lost <= *budget { style("met").green() } else { style("missed").red() }.to_string(),
+        ]);
+    }
+    let length = seconds(measured.duration().as_secs_f64());
+    let title = format!(
+        "{length} of {service}, which starts in {start} and may lose {}% of its demand",
+        (budget * 1e8).round() / 1e6
+    );
+    let advice = match proposed {
+        _ if *measured < autoscale.day => "Less than a day was measured, which is too little for a proposal.".into(),
+        ScalingRule::Icefield => {
+            format!("Proposed: replicas = auto(min = {}, max = {}, …)", autoscale.min, autoscale.max)
+        }
+        ScalingRule::Hpa => {
+            format!("Proposed: replicas = auto(min = {}, max = {}, learn = False, …)", autoscale.min, autoscale.max)
+        }
+        _ => format!("Proposed: replicas = {fixed}"),
+    };
+    format!("{}\n{}\n{advice}\n", style(title).dim(), table.render())
+}

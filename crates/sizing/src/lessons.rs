@@ -1,0 +1,48 @@
+use icefield_spec::Autoscale;
+
+use crate::{Profile, Replayer, Trace, seconds};
+
+/// The results of learning from a service's past. The default is the plain rule without forecasts.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Lessons {
+    /// The seconds within which 99 % of its replicas have started.
+    pub start: u32,
+    /// True for the brisk rule: it adds replicas while the load rises, and so can let them go sooner.
+    pub is_brisk: bool,
+    /// The usual course of its day.
+    pub profile: Option<Profile>,
+}
+
+impl Lessons {
+    /// The number of a service's days that are learned from.
+    pub const DAYS: u32 = crate::profile::DAYS;
+
+    /// Learns from `past`. The brisk rule is chosen if on the last day it would have cost less than the plain one, and lost no more.
+    pub fn learn(past: &Trace, auto: &Autoscale, start: u32) -> Self {
+        let plain = Self { start, ..Self::default() };
+        if !auto.learn {
+            return plain;
+        }
+        let day = past.between(past.end().saturating_sub(seconds(auto.day)), u32::MAX);
+        let is_known = day.measured().count() as u64 * u64::from(day.step) * 2 >= u64::from(seconds(auto.day));
+        let replayer = Replayer { trace: &day, auto, start, fixed: auto.min };
+        let [usual, brisk] = [false, true].map(|is_brisk| replayer.with_lessons(&Self { is_brisk, ..plain.clone() }));
+        let is_brisk = is_known && brisk.lost <= usual.lost && brisk.replicas < usual.replicas;
+        Self { start, is_brisk, profile: Profile::fit(past, auto) }
+    }
+
+    /// Returns the seconds after which a service's lessons are learned anew.
+    pub fn lifetime(auto: &Autoscale) -> u32 {
+        seconds(auto.day).div_ceil(8)
+    }
+
+    /// Returns the seconds for which replicas stay after they were last needed.
+    pub fn hold(&self, auto: &Autoscale) -> u32 {
+        if self.is_brisk { (seconds(auto.hold) * 3).div_ceil(5) } else { seconds(auto.hold) }
+    }
+
+    /// Returns the seconds from a rise of the load until a new replica helps: the step that measures it, and the start.
+    pub fn lead(&self, step: u32) -> u32 {
+        self.start.saturating_add(step)
+    }
+}

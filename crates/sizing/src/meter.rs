@@ -1,0 +1,173 @@
+//! Turns measurements into need.
+
+use icefield_spec::{Level, LoadTarget, Service};
+
+/// The longest step whose requests are averaged with those of the two before, in seconds.
+const SHORT_STEP: u32 = 30;
+
+/// The measurements of all replicas of a service in one step. Each is `None` if nothing was measured.
+#[derive(Debug, Clone, Default)]
+pub struct Reading {
+    /// The length of the step.
+    pub seconds: u32,
+    /// The healthy replicas.
+    pub healthy: Option<f32>,
+    /// The cores.
+    pub cpu: Option<f32>,
+    /// The number of requests.
+    pub requests: Option<f32>,
+    /// The number of those that were too slow for the objective in the target.
+    pub slow: Option<f32>,
+    /// The 99th percentile of their times, in seconds.
+    pub latency: Option<f32>,
+    /// The sums of the own metrics in the target, in their order.
+    pub metrics: Vec<Option<f32>>,
+}
+
+/// A part of a [`LoadTarget`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Signal {
+    /// [`LoadTarget::cpu`].
+    Cpu,
+    /// [`LoadTarget::requests`].
+    Requests,
+    /// [`LoadTarget::latency`].
+    Latency,
+    /// [`LoadTarget::slo`].
+    Slo,
+    /// One of [`LoadTarget::metrics`], by its position.
+    Metric(usize),
+}
+
+impl Signal {
+    /// Returns its name for people.
+    pub fn name(self, target: &LoadTarget) -> String {
+        match self {
+            Self::Cpu => "cpu".into(),
+            Self::Requests => "requests".into(),
+            Self::Latency => "latency".into(),
+            Self::Slo => target.slo.iter().map(|slo| format!("the objective {slo}")).collect(),
+            Self::Metric(at) => target.metrics.keys().nth(at).cloned().unwrap_or_default(),
+        }
+    }
+}
+
+/// The replicas that a load needs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Need {
+    /// Their number: finite, and not negative.
+    pub replicas: f32,
+    /// The part of the target that needs most.
+    pub signal: Signal,
+    /// True if all parts were measured.
+    pub is_complete: bool,
+}
+
+/// Computes the need of each step of one service.
+#[derive(Debug, Clone, Default)]
+pub struct Meter {
+    /// The requests, the slow ones and the seconds of the last steps, newest first.
+    recent: [[f32; 3]; 3],
+}
+
+impl Meter {
+    /// Returns the need of the next step; `None` if no part of the target has a plausible value.
+    pub fn need(&mut self, service: &Service, target: &LoadTarget, reading: &Reading) -> Option<Need> {
+        let plausible = |value: Option<f32>| value.filter(|value| (0.0..f32::INFINITY).contains(value));
+        let requests = plausible(reading.requests);
+        // A node's sample can miss its step and come with the next one, so single steps have gaps and doubles.
+        if reading.seconds > SHORT_STEP {
+            self.recent = Default::default();
+        }
+        self.recent.rotate_right(1);
+        self.recent[0] = [requests.unwrap_or(0.0), plausible(reading.slow).unwrap_or(0.0), reading.seconds as f32];
+        let [all, slow, seconds] = [0, 1, 2].map(|at| self.recent.iter().map(|step| step[at]).sum::<f32>());
+        let per_replica = |sum: Option<f32>, level: Level| Some(plausible(sum)? / f64::from(level) as f32);
+        let pressed = |ratio: Option<f32>| match requests? {
+            0.0 => Some(0.0),
+            _ => Some(under_pressure(plausible(reading.healthy).filter(|healthy| *healthy > 0.0)?, plausible(ratio)?)),
+        };
+        let cores = service.unit.cpu.millis() as f32 / 1e3;
+        let budget = target.slo.as_ref().and_then(|slo| service.objectives.get(slo)).map(|slo| slo.budget() as f32);
+        let parts = [
+            target.cpu.map(|level| (Signal::Cpu, per_replica(reading.cpu.map(|used| used / cores), level))),
+            target.requests.map(|level| (Signal::Requests, per_replica(requests.map(|_| all / seconds), level))),
+            target
+                .latency
+                .map(|limit| (Signal::Latency, pressed(reading.latency.map(|p99| p99 * 1e3 / limit.get() as f32)))),
+            budget.map(|budget| (Signal::Slo, pressed(reading.slow.map(|_| slow / all / budget)))),
+        ];
+        let own = target.metrics.values().zip(&reading.metrics).enumerate();
+        let own = own.map(|(at, (level, sum))| (Signal::Metric(at), per_replica(*sum, *level)));
+        let (mut most, mut is_complete) = (None::<(Signal, f32)>, true);
+        for (signal, replicas) in parts.into_iter().flatten().chain(own) {
+            match plausible(replicas) {
+                Some(replicas) if most.is_none_or(|(_, most)| replicas > most) => most = Some((signal, replicas)),
+                Some(_) => {}
+                None => is_complete = false,
+            }
+        }
+        // More would change no decision, and one lie would outweigh weeks in a replay.
+        let limit = (10.0 * service.most_replicas() as f32).max(1_000.0);
+        most.map(|(signal, replicas)| Need { replicas: replicas.min(limit), signal, is_complete })
+    }
+}
+
+/// Returns the need of replicas whose answers take `ratio` times as long as they may. Latency does not fall in proportion to the number
+/// of replicas, so this says only in which direction to go, by a bounded step.
+fn under_pressure(healthy: f32, ratio: f32) -> f32 {
+    match ratio {
+        ..0.5 => (healthy * 0.8).min(healthy - 1.0).max(0.0),
+        ..=1.0 => healthy,
+        _ => healthy * ratio.clamp(1.2, 2.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::{Bytes, Millis, Objective, Run, Unit};
+
+    use super::*;
+
+    fn need(target: &LoadTarget, readings: &[Reading]) -> Option<(f32, Signal, bool)> {
+        let mut service = Service::new(1, Unit::new(Run::Mesh {}, "500m".parse().unwrap(), Bytes::new(1)));
+        let fast = Objective {
+            objective: 99.0.try_into().unwrap(),
+            latency: Some(Millis::new(1)),
+            window: Objective::MAX_WINDOW,
+        };
+        service.objectives.insert("fast".parse().unwrap(), fast);
+        let mut meter = Meter::default();
+        let needs = Vec::from_iter(readings.iter().map(|reading| meter.need(&service, target, reading)));
+        needs[needs.len() - 1].map(|need| ((need.replicas * 100.0).round() / 100.0, need.signal, need.is_complete))
+    }
+
+    fn reading(requests: f32) -> Reading {
+        Reading { seconds: 10, healthy: Some(4.0), requests: Some(requests), ..Reading::default() }
+    }
+
+    #[test]
+    fn the_part_that_needs_most_decides_and_nonsense_counts_as_not_measured() {
+        let level = |number: f64| Level::try_from(number).unwrap();
+        let metrics = [("queue".into(), level(10.0))].into();
+        let target =
+            LoadTarget { cpu: Some(level(0.5)), requests: Some(level(20.0)), metrics, ..LoadTarget::default() };
+        let with = |cpu, queue| [Reading { cpu: Some(cpu), metrics: vec![Some(queue)], ..reading(600.0) }];
+        assert_eq!(need(&target, &with(1.0, 5.0)), Some((4.0, Signal::Cpu, true)));
+        assert_eq!(need(&target, &with(0.1, 70.0)), Some((7.0, Signal::Metric(0), true)));
+        assert_eq!(need(&target, &with(f32::NAN, -5.0)), Some((3.0, Signal::Requests, false)));
+        assert_eq!(need(&target, &[reading(f32::INFINITY)]), None);
+        assert_eq!(need(&target, &[600.0, 0.0, 1_200.0].map(reading)).unwrap().0, 3.0, "a late sample is no burst");
+    }
+
+    #[test]
+    fn slow_answers_ask_for_at_most_twice_the_replicas() {
+        let target = LoadTarget { latency: Some(Millis::new(100)), ..LoadTarget::default() };
+        let at = |p99| need(&target, &[Reading { latency: Some(p99), ..reading(50.0) }]).unwrap().0;
+        assert_eq!([0.01, 0.08, 0.15, 60.0].map(at), [3.0, 4.0, 6.0, 8.0]);
+        assert_eq!(need(&target, &[reading(0.0)]).unwrap().0, 0.0);
+        let target = LoadTarget { slo: "fast".parse().ok(), ..LoadTarget::default() };
+        let with = |slow| need(&target, &[Reading { slow: Some(slow), ..reading(1_000.0) }]).unwrap().0;
+        assert_eq!([0.0, 8.0, 15.0].map(with), [3.0, 4.0, 6.0]);
+    }
+}

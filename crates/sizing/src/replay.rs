@@ -1,0 +1,178 @@
+//! Runs a trace through a rule. No rule sees anything of the future.
+
+use std::collections::VecDeque;
+
+use icefield_api::{RuleOutcome, ScalingRule};
+use icefield_spec::Autoscale;
+
+use crate::vertical::DecayingHistogram;
+use crate::{Lessons, Observation, Profile, Scaler, Trace, seconds};
+
+/// A trace, and the service that all rules have to scale for it.
+#[derive(Debug, Clone, Copy)]
+pub struct Replayer<'a> {
+    /// The need over time.
+    pub trace: &'a Trace,
+    /// The bounds and the target.
+    pub auto: &'a Autoscale,
+    /// The seconds from the order of a replica until it serves.
+    pub start: u32,
+    /// The number of [`ScalingRule::Fixed`].
+    pub fixed: u32,
+}
+
+impl Replayer<'_> {
+    /// Returns what a rule would have cost and lost.
+    pub fn run(&self, rule: ScalingRule) -> RuleOutcome {
+        let (auto, day) = (&Autoscale { learn: true, ..self.auto.clone() }, seconds(self.auto.day));
+        let (mut scaler, mut lessons, mut due) = (Scaler::default(), Lessons::default(), 0);
+        let mut is_due = |now: u32, pause: u32| (now >= due).then(|| due = now.saturating_add(pause)).is_some();
+        let past = |now: u32| self.trace.between(now.saturating_sub(Lessons::DAYS * day), now);
+        match rule {
+            ScalingRule::Fixed => self.simulate(rule, self.fixed.into(), |_, capacity| capacity),
+            ScalingRule::Hpa => self.with_lessons(&lessons),
+            ScalingRule::Icefield => self.simulate(rule, self.first(), |seen, _| {
+                if is_due(seen.now, Lessons::lifetime(auto)) {
+                    lessons = Lessons::learn(&past(seen.now), auto, self.start);
+                }
+                scaler.decide(auto, &lessons, seen).0.into()
+            }),
+            ScalingRule::Predictive => {
+                let mut profile = None;
+                self.simulate(rule, self.first(), |seen, _| {
+                    if is_due(seen.now, day / 4) {
+                        profile = Profile::fit(&past(seen.now), auto);
+                    }
+                    let hour = |profile: &Profile| {
+                        let moments = profile.moments((day / 24).saturating_add(self.start));
+                        moments.map(|ahead| profile.usual(seen.now.saturating_add(ahead))).fold(0.0, f32::max)
+                    };
+                    let least = profile.as_ref().map_or(0.0, hour).ceil() as u32;
+                    auto.clamp(scaler.decide(auto, &lessons, seen).0.max(least)).into()
+                })
+            }
+            ScalingRule::Vpa => {
+                let mut used = DecayingHistogram::new();
+                self.simulate(rule, self.fixed.into(), |seen, capacity| {
+                    let days = f64::from(seen.now - self.trace.start) / f64::from(day);
+                    seen.need.into_iter().for_each(|need| used.add(self.busy(need), days));
+                    let proposal =
+                        (days >= 1.0 / 24.0 && is_due(seen.now, day / 24)).then(|| used.proposal()).flatten();
+                    // Its updater leaves a size alone that is within a tenth of the proposal.
+                    proposal.filter(|size| (size - capacity).abs() > capacity / 10.0).unwrap_or(capacity)
+                })
+            }
+        }
+    }
+
+    /// Returns the outcome of a scaler that learns nothing more.
+    pub(crate) fn with_lessons(&self, lessons: &Lessons) -> RuleOutcome {
+        let mut scaler = Scaler::default();
+        self.simulate(ScalingRule::Hpa, self.first(), |seen, _| scaler.decide(self.auto, lessons, seen).0.into())
+    }
+
+    fn first(&self) -> f64 {
+        self.auto.clamp(self.trace.measured().next().unwrap_or(0.0).ceil() as u32).into()
+    }
+
+    /// Returns the number of replicas that a need keeps fully busy. A target other than CPU is taken to leave a fifth of a replica free.
+    fn busy(&self, need: f32) -> f64 {
+        f64::from(need) * f64::from(self.auto.target.cpu.unwrap_or(Autoscale::CPU))
+    }
+
+    /// Lets `decide` choose the capacity after each step, from what it has seen and the capacity so far. What it adds is paid for at once,
+    /// and serves after the start.
+    fn simulate(
+        &self,
+        rule: ScalingRule,
+        mut capacity: f64,
+        mut decide: impl FnMut(Observation, f64) -> f64,
+    ) -> RuleOutcome {
+        let (step, delay) = (self.trace.step, self.start.div_ceil(self.trace.step) as usize);
+        // The capacities of the last steps that are below all later ones. The first is what is ready.
+        let mut lows = VecDeque::<(usize, f64)>::new();
+        let (mut steps, mut paid, mut demand, mut lost, mut changes) = (0.0, 0.0, 0.0, 0.0, 0);
+        for (at, need) in self.trace.needs.iter().map(|need| Some(*need).filter(|need| need.is_finite())).enumerate() {
+            while lows.back().is_some_and(|(_, low)| *low >= capacity) {
+                lows.pop_back();
+            }
+            lows.push_back((at, capacity));
+            while lows.front().is_some_and(|(since, _)| at - since > delay) {
+                lows.pop_front();
+            }
+            if let Some(busy) = need.map(|need| self.busy(need)) {
+                let ready = lows.front().map_or(capacity, |(_, low)| *low);
+                (steps, paid, demand, lost) =
+                    (steps + 1.0, paid + capacity, demand + busy, lost + (busy - ready).max(0.0));
+            }
+            let now = self.trace.time(at + 1);
+            let next = decide(
+                Observation { now, step, replicas: capacity as u32, unhealthy: 0, need, may_shrink: true },
+                capacity,
+            );
+            changes += u32::from((next - capacity).abs() > f64::EPSILON);
+            capacity = next;
+        }
+        let share = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
+        RuleOutcome {
+            rule,
+            replicas: share(paid, steps),
+            unused: share(paid - demand + lost, paid),
+            lost: share(lost, demand),
+            changes,
+        }
+    }
+}
+
+/// Returns the cheapest rule that has lost at most the share `budget` of the demand, or else the one that has lost least. Only rules that
+/// a file can declare are proposed.
+pub fn propose(outcomes: &[RuleOutcome], budget: f64) -> ScalingRule {
+    let own = outcomes.iter().filter(|outcome| !matches!(outcome.rule, ScalingRule::Vpa | ScalingRule::Predictive));
+    // Of two that are as good, the later one can learn more.
+    let best = own.rev().min_by(|one, other| {
+        one.lost.max(budget).total_cmp(&other.lost.max(budget)).then(one.replicas.total_cmp(&other.replicas))
+    });
+    best.map_or(ScalingRule::Fixed, |outcome| outcome.rule)
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::Millis;
+
+    use super::*;
+
+    fn outcomes(needs: impl Iterator<Item = f32>, fixed: u32) -> [RuleOutcome; 5] {
+        let trace = Trace { start: 7_000, step: 1, needs: needs.collect() };
+        let auto = Autoscale { hold: Millis::new(5_000), day: Millis::new(120_000), ..Autoscale::new(1, 40) };
+        ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start: 5, fixed }.run(rule))
+    }
+
+    #[test]
+    fn a_replica_is_paid_for_at_once_and_serves_after_its_start() {
+        let [fixed, plain, ..] = outcomes([[5.0; 10], [10.0; 10]].concat().into_iter(), 6);
+        // Four and then eight replicas are busy. The step that shows it and the five of the start lose three each.
+        assert!((plain.lost - 18.0 / 120.0).abs() < 1e-9 && (fixed.lost - 20.0 / 120.0).abs() < 1e-9);
+        assert!((plain.replicas - 7.25).abs() < 1e-9 && plain.changes == 1);
+    }
+
+    #[test]
+    fn a_daily_rush_is_met_by_forecasts_at_half_the_cost_of_a_fixed_number() {
+        let all = outcomes((0..15 * 120).map(|time| if time % 120 >= 90 { 20.0 } else { 4.0 }), 20);
+        let [fixed, plain, vertical, _, own] = all;
+        assert!(
+            own.lost < plain.lost / 5.0 && own.replicas < fixed.replicas * 0.55 && vertical.replicas > 17.0,
+            "{all:#?}"
+        );
+        assert_eq!(
+            [0.0, 0.05, 0.5].map(|budget| propose(&all, budget)),
+            [ScalingRule::Fixed, ScalingRule::Icefield, ScalingRule::Hpa]
+        );
+    }
+
+    #[test]
+    fn a_trace_without_measurements_has_no_result_but_no_error() {
+        for needs in [vec![], vec![f32::NAN; 500], vec![f32::MAX; 500]] {
+            assert!(outcomes(needs.into_iter(), 0).iter().all(|outcome| (outcome.lost + outcome.unused).is_finite()));
+        }
+    }
+}

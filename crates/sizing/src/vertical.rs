@@ -1,0 +1,34 @@
+//! The rule of Kubernetes' vertical autoscaler for CPU, as a peer in replays.
+
+/// The ratio between the bounds of two buckets, and the bound of the first one.
+const BUCKETS: (f64, f64) = (1.05, 0.01);
+/// The quantile that is proposed, and the margin above it.
+const TARGET: (f64, f64) = (0.9, 1.15);
+
+/// A histogram whose values lose half their weight in a day.
+pub(crate) struct DecayingHistogram {
+    weights: [f64; 512],
+}
+
+impl DecayingHistogram {
+    pub(crate) const fn new() -> Self {
+        Self { weights: [0.0; 512] }
+    }
+
+    /// Adds a value that was measured `days` after the first one.
+    pub(crate) fn add(&mut self, value: f64, days: f64) {
+        let bucket = (value / BUCKETS.1).log(BUCKETS.0).ceil() as usize;
+        self.weights[bucket.min(self.weights.len() - 1)] += days.min(1_000.0).exp2();
+    }
+
+    /// Returns the size that the rule proposes; `None` without values.
+    pub(crate) fn proposal(&self) -> Option<f64> {
+        let mut left = self.weights.iter().sum::<f64>() * TARGET.0;
+        let is_reached = |weight: &f64| {
+            left -= weight;
+            left < 0.0
+        };
+        let bucket = self.weights.iter().position(is_reached)?;
+        Some(BUCKETS.1 * BUCKETS.0.powi(bucket as i32) * TARGET.1)
+    }
+}

@@ -1,0 +1,135 @@
+//! Services whose number of replicas follows their load.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Millis, Name, Service, Spec};
+
+/// The settings by which the cluster chooses a service's number of replicas.
+///
+/// [`Service::replicas`] is `min` in a file, and the chosen number in the spec in force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Autoscale {
+    /// The fewest replicas.
+    pub min: u32,
+    /// The most replicas.
+    pub max: u32,
+    /// The load that each replica is to have.
+    pub target: LoadTarget,
+    /// The longest time for which replicas stay after they were last needed.
+    pub hold: Millis,
+    /// The time after which the load repeats itself.
+    pub day: Millis,
+    /// True if the service's past decides on the rule, and forecasts add replicas. Otherwise the plain rule is used alone.
+    pub learn: bool,
+    /// True if changes are only proposed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recommend: bool,
+}
+
+/// The limits for the load of one replica. The one that needs the most replicas decides.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct LoadTarget {
+    /// The used share of its `cpu`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Level>,
+    /// The requests a second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<Level>,
+    /// The 99th percentile of the time of a request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub latency: Option<Millis>,
+    /// An objective of the service, whose budget slow requests must not use up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slo: Option<Name>,
+    /// The values of the service's own metrics, such as the length of a queue.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub metrics: BTreeMap<String, Level>,
+}
+
+impl Autoscale {
+    /// The default of [`Self::hold`], which is that of Kubernetes.
+    pub const HOLD: Millis = Millis::new(300_000);
+    /// The default of [`Self::day`], and its largest value.
+    pub const DAY: Millis = Millis::new(86_400_000);
+    /// The default target for CPU, which is that of Kubernetes.
+    pub const CPU: Level = Level(800);
+
+    /// Creates the default settings.
+    pub fn new(min: u32, max: u32) -> Self {
+        let target = LoadTarget { cpu: Some(Self::CPU), ..LoadTarget::default() };
+        Self { min, max, target, hold: Self::HOLD, day: Self::DAY, learn: true, recommend: false }
+    }
+
+    /// Returns the nearest number of replicas that is allowed.
+    pub fn clamp(&self, replicas: u32) -> u32 {
+        replicas.min(self.max).max(self.min)
+    }
+}
+
+impl Service {
+    /// Returns the most replicas that it can have without another change by a person.
+    pub fn most_replicas(&self) -> u32 {
+        self.autoscale.as_ref().map_or(self.replicas, |auto| auto.max.max(self.replicas))
+    }
+
+    /// True if it has another number of replicas than its file, because the cluster chooses it.
+    pub fn is_autoscaled(&self) -> bool {
+        self.autoscale.as_ref().is_some_and(|auto| auto.min != self.replicas)
+    }
+}
+
+impl Spec {
+    /// Gives the services whose number of replicas the cluster chooses the number of their file.
+    pub fn reset_autoscaled(&mut self) {
+        for service in self.services.values_mut() {
+            service.replicas = service.autoscale.as_ref().map_or(service.replicas, |auto| auto.min);
+        }
+    }
+}
+
+/// A number from 0.001 to 10^12, exact to three decimals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// See `Percent` for the reason of the way through `Number`.
+#[serde(try_from = "serde_json::Number", into = "f64")]
+#[schemars(with = "f64")]
+pub struct Level(u64);
+
+/// A number that is no [`Level`].
+#[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
+#[error("{0} is not a target from 0.001 to 10^12")]
+pub struct InvalidLevel(f64);
+
+impl TryFrom<f64> for Level {
+    type Error = InvalidLevel;
+
+    fn try_from(number: f64) -> Result<Self, InvalidLevel> {
+        let thousandths = (number * 1e3).round();
+        (1.0..=1e15).contains(&thousandths).then_some(Self(thousandths as u64)).ok_or(InvalidLevel(number))
+    }
+}
+
+impl TryFrom<serde_json::Number> for Level {
+    type Error = InvalidLevel;
+
+    fn try_from(number: serde_json::Number) -> Result<Self, InvalidLevel> {
+        number.as_f64().unwrap_or(f64::NAN).try_into()
+    }
+}
+
+impl From<Level> for f64 {
+    fn from(level: Level) -> Self {
+        level.0 as Self / 1e3
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f64::from(*self).fmt(f)
+    }
+}
