@@ -2,18 +2,19 @@
 
 use std::fs;
 
-use serde_json::Value;
-
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill, service};
 
 /// A service whose first replica reports the length of a queue. The file `LOAD` has it, as an expression of Python in which `t` is the time.
+/// With `"fail"`, it is 0, and the metrics of the second replica fail.
 const WORKER: &str = r#"
 import http.server, os, socketserver, sys, time
 class Metrics(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         length = eval(open(os.environ["LOAD"]).read() or "None", {"t": time.time()})
-        line = "" if length is None else f"queue_length {length if os.environ['ICEFIELD_INDEX'] == '0' else 0}\n"
+        if length == "fail" and os.environ["ICEFIELD_INDEX"] == "1":
+            return self.send_error(500)
+        line = f"queue_length {0 if length == 'fail' else length}\n" if length and os.environ["ICEFIELD_INDEX"] == "0" else ""
         self.wfile.write(f"HTTP/1.0 200 OK\r\n\r\n{line}".encode())
 time.sleep(float(sys.argv[1]))
 socketserver.TCPServer.allow_reuse_address = True
@@ -56,10 +57,13 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge_with_p
     says("scaled from 1 to 3 replicas: the load is at 300% of the target for queue_length");
     assert_eq!(environment.run(["plan"]).code, Some(0), "the chosen number is no difference to the file");
     environment.ok(["apply", "--yes", "-D", "v=2"]);
-    assert!(environment.ok(["status"]).contains("3/3 auto 1-4"));
+    wait_for("the same number", || environment.ok(["status"]).contains("3/3 auto 1-4"));
 
     load("-30");
     says("there are no measurements for its target");
+    assert_eq!(service(&cluster.status(), "web")["desired"], 3);
+    load("'fail'");
+    std::thread::sleep(std::time::Duration::from_secs(6));
     assert_eq!(service(&cluster.status(), "web")["desired"], 3);
     load("1e6");
     says("its load needs more replicas than its max");
@@ -91,12 +95,12 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge_with_p
 fn after_two_days_replicas_are_ordered_before_the_rush_with_python() {
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"max = 4, day = "20s""#, "40 if t % 20 >= 14 else 5", 2);
-    wait_for("the first day", || {
-        let forecast: Value =
-            serde_json::from_str(&environment.run(["forecast", "web", "--json"]).stdout).unwrap_or_default();
-        std::thread::sleep(std::time::Duration::from_millis(500));
-        forecast["past"][0]["need"].is_number()
-    });
+    for days in [1, 2] {
+        wait_for("another day", || {
+            std::thread::sleep(std::time::Duration::from_millis(500));
+            environment.json(["replay", "web", "--json"])["outcomes"][1]["changes"].as_u64() >= Some(2 * days)
+        });
+    }
     wait_for("a forecast", || {
         std::thread::sleep(std::time::Duration::from_millis(500));
         events(&environment).contains("earlier days say that the load will need them within")

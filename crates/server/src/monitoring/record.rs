@@ -56,7 +56,7 @@ async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<u
     let (mut frame, requests, decided) = blocking(move || {
         let frame = recorder.close(time, &declared, &status);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
-        let decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame.rows);
+        let decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
         (frame, requests, decided)
     })
     .await

@@ -4,7 +4,7 @@ use icefield_api::{Hindrance, RolloutState, ScaleReason, ServiceStatus};
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
 use icefield_sizing::{Cause, Lessons, Meter, Need, Observation, Scaler, seconds};
-use icefield_spec::{Autoscale, Cpu, Millis, Service};
+use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
 use super::load::{STARTS, reading, start_seconds, value};
 
@@ -69,19 +69,24 @@ impl Autoscaler {
         (self.lessons, self.learned) = (lessons, Some(now));
     }
 
-    /// Decides at the end of a step with the measurements in `row`. Returns the change, and the text of an event besides it.
+    /// Decides at the end of a step with the measurements in `row`; `lacks_metrics` is true if those of a replica could not be read.
+    /// Returns the change, and the text of an event besides it.
     pub(super) fn step(
         &mut self,
         service: &Service,
         status: &ServiceStatus,
         (now, step): (u32, u32),
-        row: &Points,
+        (row, lacks_metrics): (&Points, bool),
     ) -> (Option<ReplicaChange>, Option<String>) {
         if self.lessons.start == 0 {
             self.lessons.start = value(row, STARTS, 0).map_or(0, start_seconds);
         }
         let need = self.meter.need(service, &self.auto.target, &reading(service, &self.auto.target, row, 0));
-        let (is_pinned, is_complete) = (status.scale.is_some(), need.is_some_and(|need| need.is_complete));
+        // The sum of the other replicas looks like a load that has fallen.
+        let is_partial =
+            lacks_metrics && self.auto.target != LoadTarget { cpu: self.auto.target.cpu, ..LoadTarget::default() };
+        let (is_pinned, is_complete) =
+            (status.scale.is_some(), !is_partial && need.is_some_and(|need| need.is_complete));
         let is_rolling = status
             .rollout
             .as_ref()

@@ -6,7 +6,6 @@ mod autoscaler;
 mod load;
 mod view;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,8 +13,8 @@ use std::time::{Duration, Instant};
 use icefield_api::{EventKind, Status};
 use icefield_cluster::Command;
 use icefield_cluster::state::ReplicaChange;
-use icefield_metrics::history::{Interval, Points};
-use icefield_metrics::recorder::Subject;
+use icefield_metrics::history::Interval;
+use icefield_metrics::recorder::{Frame, Subject};
 use icefield_sizing::Lessons;
 use icefield_spec::{ServiceName, Spec};
 
@@ -35,12 +34,12 @@ pub(super) struct Decided {
     notes: Vec<(EventKind, String, String)>,
 }
 
-/// Decides for all services with `auto()`, by the `rows` of the step that has just ended.
+/// Decides for all services with `auto()`, by the frame of the step that has just ended.
 pub(super) fn decide(
     monitoring: &Monitoring,
     time: Interval,
     (spec, status): (&Spec, &Status),
-    rows: &BTreeMap<String, Points>,
+    Frame { rows, problems, .. }: &Frame,
 ) -> Decided {
     let (mut autoscalers, mut decided) = (lock(&monitoring.autoscalers), Decided::default());
     let step = monitoring.step.load(Ordering::Relaxed);
@@ -51,7 +50,8 @@ pub(super) fn decide(
             continue;
         };
         let autoscaler = autoscalers.entry(status.name.clone()).or_insert_with(|| Autoscaler::new(service, auto));
-        let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), row);
+        let measured = (row, problems.contains_key(&status.name));
+        let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), measured);
         decided.changes.extend(change);
         let note = note.filter(|_| decided.notes.len() < NOTES);
         decided.notes.extend(note.map(|note| (EventKind::Scale, format!("service {}", status.name), note)));
