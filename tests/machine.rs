@@ -191,11 +191,8 @@ fn a_machines_systemd_runs_services_with_users_of_their_own_with_nix_with_system
     wait_for("the agent to come back", || {
         !["0", &before].contains(&machine.property("agent.service", "MainPID").as_str())
     });
-    wait_for("it to look at its units again", || {
-        let _ = fs::remove_file(machine.path(&format!("run/systemd/system/{web}")));
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        machine.units().contains(&web)
-    });
+    fs::remove_file(machine.path(&format!("run/systemd/system/{web}"))).unwrap();
+    wait_for("it to restore the unit", || machine.units().contains(&web));
     assert_eq!((machine.property(&guestbook, "MainPID"), machine.property(&guestbook, "NRestarts")), (pid, "0".into()));
     let after = cluster.until("all is healthy again", &["status", "--json"], healthy);
     for name in ["backup", "guestbook", "web"] {
