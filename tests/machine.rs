@@ -106,7 +106,8 @@ service("web", run = nix(nix_text("web", """
     derivation {
       name = "web"; system = builtins.currentSystem; builder = "/bin/sh"; PATH = "/bin:/usr/bin";
       args = [ "-c" "mkdir -p $out/bin; printf '#!/bin/sh\nexec sleep 1000\n' > $out/bin/web; chmod +x $out/bin/web" ];
-    }"""), ["web"]), cpu = "50m", memory = "64MiB", update = rolling(healthy_for = "100ms", deadline = "60s"))
+    }"""), ["web"]), cpu = auto(start = "500m", day = "10s"), memory = "64MiB", update = rolling(healthy_for = "100ms", deadline = "60s"))
+telemetry(every = "1s")
 "#;
 
 /// The unit of the agent, which is like the one of the NixOS module.
@@ -184,6 +185,9 @@ fn a_machines_systemd_runs_services_with_users_of_their_own_with_nix_with_system
     wait_for("what the timer starts", || logged("backup/0").contains("saved"));
     let web = machine.units().into_iter().find(|name| name.contains("-web-") && name.ends_with("@0.service")).unwrap();
     assert_eq!(machine.property(&web, "MainPID"), of(&status, "web")["pid"].to_string());
+
+    // Another size reaches the unit that runs.
+    wait_for("less CPU for web", || machine.property(&web, "CPUWeight").parse().is_ok_and(|weight: u32| weight < 10));
 
     // A killed agent is restarted, and nothing else is affected.
     let before = machine.property("agent.service", "MainPID");

@@ -49,6 +49,7 @@ mod rollouts;
 mod secrets;
 mod secure;
 mod silence;
+mod sizes;
 mod strangers;
 mod trouble;
 mod trust;

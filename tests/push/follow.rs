@@ -141,6 +141,37 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed_with_bwrap() {
 }
 
 #[test]
+fn what_auto_recommends_is_proposed_for_review_with_bwrap() {
+    let environment = TestEnvironment::new();
+    let mut anna = Pusher::new(&environment, "anna");
+    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+    let forge = Forge::start(&anna);
+    let text = r#"cluster("dev")
+pool("node", count = 2, cpu = 1, memory = "1GiB")
+telemetry(every = "1s")
+service("web", run = exec(["sleep", "1000"]), update = rolling(healthy_for = "0s"), drain = "0s",
+    memory = auto(start = "512MiB", mode = "recommend", day = "10s"), replicas = auto(min = 2, max = 3, mode = "recommend", day = "10s"))
+"#;
+    anna.commit(&[("icefield.star", text)]);
+    let following = Following::begin(&cluster, &forge.url, &["--review", "proposed"]);
+    wait_for("both proposals", || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        following.round("in-sync").contains("proposes 2 changes")
+    });
+    assert_eq!(
+        anna.ok(&["show", "proposed:icefield.star"]),
+        text.replace("512MiB", "64MiB").replace("min = 2", "min = 1").trim()
+    );
+    assert_eq!(service(&cluster.status(), "web")["desired"], 2);
+    anna.ok(&["merge", "-q", "--ff-only", "proposed"]);
+    following.round("in-sync");
+    cluster.until("it is as proposed", |status| {
+        service(status, "web")["desired"] == 1 && service(status, "web")["size"]["asked"]["memory"] == "64MiB"
+    });
+    cluster.stop();
+}
+
+#[test]
 fn every_new_commit_of_the_fleet_must_be_signed_with_bwrap() {
     let environment = TestEnvironment::new();
     let (mut anna, eve) = (Pusher::new(&environment, "anna"), Pusher::new(&environment, "eve"));

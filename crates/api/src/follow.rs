@@ -87,6 +87,9 @@ pub struct FollowReport {
     pub details: Vec<Line>,
     /// The number of rounds in a row that have failed with the same commit.
     pub failures: u32,
+    /// The hash of the proposals of `auto()` that were last pushed for review.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recommended: Option<icefield_spec::Revision>,
 }
 
 impl FollowReport {

@@ -70,6 +70,14 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::FOREIGN_PORTS }>"
     )]
     pub foreign_ports: Vec<u16>,
+    /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::KILLED }>"
+    )]
+    #[schemars(with = "Vec<(String, icefield_spec::Bytes)>")]
+    pub killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on the node, but whose logs it still has. Those that ended last come first.
     #[serde(
         default,
@@ -111,6 +119,8 @@ impl Heartbeat {
     pub const DRIFT: usize = 50;
     /// The most foreign ports that are kept.
     pub const FOREIGN_PORTS: usize = 256;
+    /// The most entries of [`Self::killed`].
+    pub const KILLED: usize = 64;
     /// The most replicas with logs that are kept.
     pub const ENDED_LOGS: usize = 256;
     /// The most copies of volumes that are kept.
@@ -137,6 +147,7 @@ impl Heartbeat {
             system: None,
             disk: None,
             foreign_ports: Vec::new(),
+            killed: Vec::new(),
             ended_logs: Vec::new(),
             boot: None,
             copies: Vec::new(),

@@ -47,6 +47,7 @@ mod registry_login;
 mod report;
 mod repository;
 mod request_kind;
+mod risk;
 mod role;
 mod rollout;
 mod sample;
@@ -55,6 +56,7 @@ mod secret;
 mod series;
 mod server;
 mod session;
+mod sizes;
 mod stale;
 mod state_version;
 mod status;
@@ -125,6 +127,7 @@ pub use repository::{
     StoredPack, Turn,
 };
 pub use request_kind::{BodySize, RequestKind};
+pub use risk::{FailureSign, Hardware, Risk, RiskLevel};
 pub use role::Role;
 pub use rollout::{RolloutAction, RolloutAnswer, RolloutEntry, RolloutHistory, RolloutPhase};
 pub use sample::{NodeSample, RoundTrips, SampleOrder, ServiceSample};
@@ -136,6 +139,7 @@ pub use secret::{
 pub use series::{BlockPage, HistoryBlocks, SeriesSource, TimeSeries};
 pub use server::{JoinAnswer, JoinRequest, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
 pub use session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
+pub use sizes::{SizeReason, Sizing};
 pub use stale::Stale;
 pub use state_version::StateVersion;
 pub use status::{

@@ -21,6 +21,9 @@ pub struct PlanReport {
     /// The services that `icefield scale` has scaled, with the number in the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scaled: Vec<PlannedScale>,
+    /// The sizes that the cluster chooses, and the declared ones that are far from the measured use.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sizes: BTreeMap<ServiceName, crate::Sizing>,
     /// The basis of the plan, to send with the apply; absent without a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<PlanBasis>,

@@ -29,6 +29,9 @@ pub struct NodeSample {
     /// The round trips to another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<RoundTrips>,
+    /// The state of the hardware.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hardware: Option<crate::Hardware>,
 }
 
 /// The own metrics of a service's replicas.

@@ -107,6 +107,9 @@ pub struct ServiceStatus {
     /// The fewest and the most replicas, if the cluster chooses their number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto: Option<[u32; 2]>,
+    /// The size of its replicas beside their use, if the cluster chooses it or can propose one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<crate::Sizing>,
     /// The override of the number of replicas, if it is not the file's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<Scale>,
@@ -279,6 +282,9 @@ pub struct NodeStatus {
     /// The time from which a lost node gets replicas again, if it is back and has to wait because it was lost too often.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returns: Option<Timestamp>,
+    /// Its risk of failing soon, if it shows signs of that and the spec asks for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub risk: Option<crate::Risk>,
     /// The log sinks that do not get all output of the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_sinks: Vec<LogSinkTrouble>,

@@ -262,7 +262,8 @@ enum Figure {
     /// two processors, those three programs and h2load
     Traffic(traffic::TrafficArguments),
     /// Rules for the number of replicas: on public traces (goal less unused capacity than HPA's, and more lost demand on none), the time
-    /// to decide for 10,000 services (goal 1 s), and examples/rush
+    /// to decide for 10,000 services (goal 1 s), and examples/rush. Sizes on PlanetLab (goal 10 % fewer nodes than VPA), and failures that
+    /// are foreseen (goal 20 % fewer interruptions)
     RightSize(right_size::RightSizeArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise

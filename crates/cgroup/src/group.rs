@@ -69,14 +69,8 @@ impl Groups {
 
     /// Creates the groups of one replica. Returns their folders, the one that limits memory first.
     pub fn create(&self, replica: &str, cpu: Cpu, memory: Bytes) -> io::Result<Vec<PathBuf>> {
-        let wanted = [
-            (&self.unified, setting::unified(cpu, memory, most_tasks())),
-            (&self.memory, setting::memory(memory)),
-            (&self.cpu, setting::cpu(cpu)),
-        ];
         let mut made = Vec::new();
-        for (folder, settings) in wanted {
-            let Some(folder) = folder else { continue };
+        for (folder, settings) in self.settings(cpu, memory) {
             let group = folder.join(replica);
             // A group left from the previous run still counts that run's memory.
             let _ = remove_with_subgroups(&group);
@@ -88,6 +82,21 @@ impl Groups {
             made.push(group);
         }
         Ok(made)
+    }
+
+    /// Changes the limits of groups that [`Self::create`] has returned, while their processes run.
+    pub fn resize(&self, groups: &[PathBuf], cpu: Cpu, memory: Bytes) -> io::Result<()> {
+        groups.iter().zip(self.settings(cpu, memory)).try_for_each(|(group, (_, settings))| write(group, &settings))
+    }
+
+    /// Returns the folder of each hierarchy that is used, with the settings for a group in it.
+    fn settings(&self, cpu: Cpu, memory: Bytes) -> impl Iterator<Item = (&PathBuf, Vec<Setting>)> {
+        let wanted = [
+            (&self.unified, setting::unified(cpu, memory, most_tasks())),
+            (&self.memory, setting::memory(memory)),
+            (&self.cpu, setting::cpu(cpu)),
+        ];
+        wanted.into_iter().filter_map(|(folder, settings)| Some((folder.as_ref()?, settings)))
     }
 
     /// Removes the groups of a replica whose processes have ended, and the agent's own groups above them if those are empty.
@@ -139,6 +148,10 @@ fn create_folders(folder: &Path) -> io::Result<()> {
 
 fn create(group: &Path, settings: &[Setting]) -> io::Result<()> {
     create_folders(group)?;
+    write(group, settings)
+}
+
+fn write(group: &Path, settings: &[Setting]) -> io::Result<()> {
     for Setting { file, value, needed } in settings {
         let path = group.join(file);
         if let Err(error) = fs::write(&path, value)

@@ -210,6 +210,7 @@ pub(crate) mod tests {
         let healthy = states.iter().filter(|(state, _)| *state == Some(ReplicaState::Healthy)).count() as u32;
         let service = ServiceStatus {
             auto: None,
+            size: None,
             name: "web".parse().unwrap(),
             revision,
             daemon: false,

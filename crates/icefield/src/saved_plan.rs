@@ -92,6 +92,7 @@ mod tests {
             placement: Default::default(),
             unplaced: vec![],
             scaled: vec![],
+            sizes: Default::default(),
             basis: None,
         };
         SavedPlan::new(ApplyRequest::whatever_is_there(spec), report)

@@ -1,7 +1,7 @@
 use icefield_spec::{
-    Acme, Affinity, AlertReceiver, Autoscale, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health,
-    HttpEndpoint, Image, Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy,
-    RouteAction, RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
+    Acme, Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint,
+    Image, Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy, RouteAction,
+    RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
 };
 
 use crate::functions::route::AnyRoute;
@@ -48,7 +48,7 @@ pub(crate) enum Component {
     Answer(RouteAction),
     Auth(RouteAuth),
     Acme(Acme),
-    Autoscale(Box<Autoscale>),
+    Auto(Box<crate::functions::auto::Auto>),
 }
 
 /// Nix code. It comes from a file, whose path is relative to the root file's folder, or is written in the declaration.

@@ -16,6 +16,17 @@ pub enum Edit {
         /// The number.
         replicas: u32,
     },
+    /// Sets an argument of an `auto()` in the call of `service()` with this name.
+    Auto {
+        /// The service's name, without its namespace.
+        service: String,
+        /// The parameter that `auto()` is given for: `memory`.
+        parameter: &'static str,
+        /// The parameter of `auto()`: `start`.
+        argument: &'static str,
+        /// The value, as Starlark.
+        value: String,
+    },
     /// Pins an image to a digest, wherever `container()` names it.
     Digest {
         /// The image as the file names it: `nginx:1.27`.
@@ -40,10 +51,15 @@ pub fn edit(text: &str, change: &Edit) -> Option<String> {
             .map(|call| (call[0].0..call[0].2, format!("\"{image}@{digest}\"")))
             .collect(),
         Edit::Replicas { service, replicas } => {
-            let mut calls = calls(&tokens, "service", service);
-            // Services of several namespaces can have one name.
-            let (Some(call), None) = (calls.next(), calls.next()) else { return None };
-            vec![set_replicas(call, *replicas)?]
+            vec![set_argument(service_call(&tokens, service)?, "replicas", &replicas.to_string())?]
+        }
+        Edit::Auto { service, parameter, argument, value } => {
+            let [_, (_, Token::Equal, _), (_, Token::Identifier(function), _), (_, Token::OpeningRound, _), call @ ..] =
+                from_argument(service_call(&tokens, service)?, parameter)?.1
+            else {
+                return None;
+            };
+            vec![set_argument(call, argument, value).filter(|_| function == "auto")?]
         }
     };
     let mut edited = text.to_owned();
@@ -67,36 +83,49 @@ fn calls<'a>(tokens: &'a [Placed], function: &'a str, first: &'a str) -> impl It
     })
 }
 
-/// Returns the change that gives a call of `service()` this number of replicas.
-fn set_replicas(call: &[Placed], replicas: u32) -> Option<(Range<usize>, String)> {
+/// Returns the tokens from the first argument on, of the only call that declares `service`.
+fn service_call<'a>(tokens: &'a [Placed], service: &'a str) -> Option<&'a [Placed]> {
+    let mut calls = calls(tokens, "service", service);
+    // Services of several namespaces can have one name.
+    calls.next().filter(|_| calls.next().is_none())
+}
+
+/// Splits the arguments of a call before the one with this name, or else before its closing bracket.
+fn from_argument<'a>(call: &'a [Placed], name: &str) -> Option<(&'a [Placed], &'a [Placed])> {
     let mut depth = 0_usize;
     for (at, (_, token, _)) in call.iter().enumerate() {
         match token {
             Token::OpeningRound | Token::OpeningSquare | Token::OpeningCurly => depth += 1,
-            Token::ClosingRound if depth == 0 => {
-                let (_, last, end) = &call[at - 1];
-                let new = if *last == Token::Comma {
-                    format!(" replicas = {replicas},")
-                } else {
-                    format!(", replicas = {replicas}")
-                };
-                return Some((*end..*end, new));
-            }
+            Token::ClosingRound if depth == 0 => return Some(call.split_at(at)),
             Token::ClosingRound | Token::ClosingSquare | Token::ClosingCurly => depth = depth.checked_sub(1)?,
-            // The number may be among the arguments that it stands for.
+            // The argument may be among those that it stands for.
             Token::StarStar if depth == 0 => return None,
-            Token::Identifier(name) if depth == 0 && name == "replicas" => {
-                let [(_, Token::Equal, _), (start, Token::Int(_), end), (_, Token::Comma | Token::ClosingRound, _), ..] =
-                    call[at + 1..]
-                else {
-                    return None;
-                };
-                return Some((start..end, replicas.to_string()));
-            }
+            Token::Identifier(found) if depth == 0 && found == name => return Some(call.split_at(at)),
             _ => {}
         }
     }
     None
+}
+
+/// Returns the change that gives a call the argument `name` with this value.
+fn set_argument(call: &[Placed], name: &str, value: &str) -> Option<(Range<usize>, String)> {
+    match from_argument(call, name)? {
+        ([.., (_, Token::Comma, end)], [(_, Token::ClosingRound, _), ..]) => {
+            Some((*end..*end, format!(" {name} = {value},")))
+        }
+        ([.., (_, _, end)], [(_, Token::ClosingRound, _), ..]) => Some((*end..*end, format!(", {name} = {value}"))),
+        (
+            _,
+            [
+                _,
+                (_, Token::Equal, _),
+                (start, Token::Int(_) | Token::Float(_) | Token::String(_), end),
+                (_, Token::Comma | Token::ClosingRound, _),
+                ..,
+            ],
+        ) => Some((*start..*end, value.to_owned())),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -121,6 +150,13 @@ mod tests {
         ] {
             assert_eq!(scale(computed), None, "{computed}");
         }
+        let start =
+            |parameter| Edit::Auto { service: "web".into(), parameter, argument: "start", value: "'9m'".into() };
+        let text =
+            "service('web', cpu = auto(start = 0.5), memory = auto(max = f(start = 1)), replicas = ours(start = 1))";
+        assert_eq!(edit(text, &start("cpu")).unwrap(), text.replace("0.5", "'9m'"));
+        assert_eq!(edit(text, &start("memory")).unwrap(), text.replace("1)),", "1), start = '9m'),"));
+        assert_eq!(["replicas", "priority"].map(|parameter| edit(text, &start(parameter))), [None, None]);
         let pin = Edit::Digest { image: "redis".into(), digest: "sha256:0".into() };
         assert_eq!(
             edit("service('redis', run = container('redis'))", &pin).unwrap(),

@@ -1,7 +1,7 @@
 //! The functions that Icefield adds to Starlark, one file for each topic. Each entry contains its documentation
 //! and its code.
 
-mod auto;
+pub(crate) mod auto;
 mod base;
 mod cluster;
 mod condition;

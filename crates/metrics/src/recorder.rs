@@ -113,7 +113,7 @@ fn sum(values: impl Iterator<Item = f32>) -> Option<f32> {
 impl Recorder {
     /// Adds a node's sample. It counts only for the replicas in `placed`, which is sorted, because a node may lie.
     pub fn add(&mut self, node: &Name, placed: &[&ReplicaId], sample: NodeSample) {
-        let NodeSample { replicas, services, starts, disk, path } = sample;
+        let NodeSample { replicas, services, starts, disk, path, .. } = sample;
         let is_own = |replica: &ReplicaId| placed.binary_search(&replica).is_ok();
         let is_measured = |value: &f32| (0.0..1e6).contains(value);
         let path = path.filter(|path| is_measured(&path.time) && is_measured(&path.jitter));
@@ -144,7 +144,7 @@ impl Recorder {
     pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
         let (mut problems, mut room) =
-            (BTreeMap::new(), MOST_VALUES.saturating_sub(5 * status.nodes.len() + 8 * status.services.len()));
+            (BTreeMap::new(), MOST_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len()));
         let mut fits = |values: usize| room.checked_sub(values).map(|left| room = left).is_some();
         for service in &status.services {
             let Some(declared) = spec.services.get(&service.name) else { continue };
@@ -193,6 +193,7 @@ impl Recorder {
         row([
             ("cpu", sum(tally.replicas.values().filter_map(|(cpu, _)| *cpu))),
             ("memory", sum(tally.replicas.values().map(|(_, memory)| *memory))),
+            ("memory_max", tally.replicas.values().map(|(_, memory)| *memory).reduce(f32::max)),
             ("healthy", Some(service.healthy as f32)),
             ("desired", Some(service.desired as f32)),
             ("down_total", (service.desired > 0).then_some(if is_down(service) { seconds as f32 } else { 0.0 })),

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_spec::{Amount, Name, Quota, ReplicaIndex, ServiceName};
+use icefield_spec::{Amount, Bytes, Cpu, Name, Quota, ReplicaIndex, ServiceName, Size};
 
 use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
 
@@ -64,6 +64,12 @@ pub(crate) use world::World;
 
 /// The most attempts to find room by moving placed replicas.
 const ROUNDS: usize = 4;
+
+/// Converts free amounts, which may be negative, into a size.
+fn room(free: impl Fn(ResourceId) -> i128) -> Size {
+    let amount = |resource| u64::try_from(free(resource)).unwrap_or(0);
+    Size { cpu: Cpu::from_millis(amount(ResourceId::CPU)), memory: Bytes::new(amount(ResourceId::MEMORY)) }
+}
 
 /// Decides where replicas run.
 ///
@@ -195,6 +201,34 @@ impl Engine {
     /// Returns the changes that meet every demand as well as possible.
     pub fn solve(&mut self) -> Solution {
         self.with_decision(|state, current, unwanted, departures| report::report(state, current, unwanted, departures))
+    }
+
+    /// Returns the CPU and the memory that replicas on `node` can still get, without its reserve.
+    pub fn room_on(&mut self, node: &Name) -> Size {
+        let state = self.built();
+        let Some(node) = state.world.find_node(node) else { return Size::default() };
+        room(|resource| {
+            let reserve = if state.world.is_soft(resource) { state.world.reserve(node)[resource.at()] } else { 0 };
+            i128::from(state.free(node)[resource.at()]) - i128::from(reserve)
+        })
+    }
+
+    /// Returns the namespace whose quota `namespace` counts towards, and the CPU and the memory that are left of it. Returns `None`
+    /// without a quota.
+    pub fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+        let state = self.built();
+        let quota = state.world.find_quota(namespace)?;
+        let limits = &state.world.quotas[quota.at()];
+        let left = |resource: ResourceId| {
+            let most = limits.amounts[resource.at()].unwrap_or(i64::MAX);
+            i128::from(most) - state.used(quota).amounts[resource.at()]
+        };
+        Some((limits.namespace.clone(), room(left)))
+    }
+
+    fn built(&mut self) -> &State {
+        let state = self.state.take().unwrap_or_else(|| self.build());
+        self.state.insert(state)
     }
 
     /// Searches for a better placement than that of [`Self::solve`], for as long as `effort` allows, and passes each

@@ -6,7 +6,7 @@ use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, Servi
 
 use crate::{
     Endpoint, GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh,
-    PlannedReplica, PlannedUnit, SETTINGS_SCHEMA,
+    PlannedReplica, PlannedUnit, SETTINGS_SCHEMA, SIZES_SCHEMA,
 };
 
 /// The inputs of node plans, besides the placement.
@@ -92,6 +92,7 @@ pub fn node_plan<'a>(
             folder: None,
             restart: 0,
             uses,
+            size: None,
         };
         if matches!(unit.unit.run, Run::Gateway {})
             && let Some(gateway) = fleet.spec.services.get(&replica.service).and_then(|own| own.gateway.clone())
@@ -112,6 +113,9 @@ pub fn node_plan<'a>(
     if !plan.gateways.is_empty() || plan.mesh.is_some() {
         plan.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
         plan.schema = GATEWAYS_SCHEMA;
+    }
+    if plan.units.values().any(|planned| planned.unit.autosize.is_some()) {
+        plan.schema = SIZES_SCHEMA;
     }
     plan
 }

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use icefield_placement::ReplicaId;
 use icefield_spec::{
-    Gateway, Health, LogSink, Millis, Name, Revision, SecretVersion, ServiceName, ServiceRef, StorePath, Timestamp,
-    Unit,
+    Gateway, Health, LogSink, Millis, Name, Revision, SecretVersion, ServiceName, ServiceRef, Size, StorePath,
+    Timestamp, Unit,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,8 +35,11 @@ pub const LOG_SINKS_SCHEMA: u32 = 6;
 /// The schema version that added [`NodePlan::gateways`], [`NodePlan::mesh`] and [`NodePlan::zone`].
 pub const GATEWAYS_SCHEMA: u32 = 7;
 
+/// The schema version that added [`PlannedReplica::size`] and [`Unit::autosize`].
+pub const SIZES_SCHEMA: u32 = 8;
+
 /// The newest schema version. Each plan uses the lowest version that can express it, so that older agents can read it as long as possible.
-pub const NEWEST_PLAN_SCHEMA: u32 = 7;
+pub const NEWEST_PLAN_SCHEMA: u32 = 8;
 
 /// Everything one node must have. Equal plans have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -177,6 +180,9 @@ pub struct PlannedReplica {
     /// the service `shop/db` if it runs in the namespace `shop`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub uses: BTreeMap<ServiceRef, ServiceName>,
+    /// The CPU and the memory that the replica has instead of its unit's, if the cluster chooses them. They change while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Size>,
 }
 
 fn is_zero(number: &u64) -> bool {

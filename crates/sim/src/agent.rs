@@ -159,6 +159,7 @@ impl Agent {
             system: Some(machine.system.report()),
             disk: None,
             foreign_ports: Vec::new(),
+            killed: Vec::new(),
             ended_logs: Vec::new(),
             boot: None,
             copies,

@@ -1,4 +1,7 @@
-//! The number of replicas that a service's load needs, now and soon. This crate is pure: times are arguments, in seconds since 1970.
+//! The decisions that the cluster makes by measurements: the number of replicas, their [`size`], and the [`Risks`] of nodes. This crate is
+//! pure: times are arguments, in seconds since 1970.
+//!
+//! The number of replicas is found like this:
 //!
 //! ```text
 //!  Reading ──Meter──▶ need ──Scaler──▶ number of replicas
@@ -18,7 +21,9 @@ mod lessons;
 mod meter;
 mod profile;
 mod replay;
+mod risk;
 mod scaler;
+pub mod size;
 mod trace;
 mod trust;
 mod vertical;
@@ -27,9 +32,11 @@ pub use lessons::Lessons;
 pub use meter::{Meter, Need, Reading, Signal};
 pub use profile::Profile;
 pub use replay::{Replayer, propose};
+pub use risk::{Member, Risks};
 pub use scaler::{Cause, Observation, Scaler};
 pub use trace::Trace;
 pub use trust::Trust;
+pub use vertical::vertical_proposal;
 
 use icefield_spec::Millis;
 

@@ -32,3 +32,10 @@ impl DecayingHistogram {
         Some(BUCKETS.1 * BUCKETS.0.powi(bucket as i32) * TARGET.1)
     }
 }
+
+/// Returns the cores that the rule of Kubernetes' vertical autoscaler proposes after one day with these cores at even intervals.
+pub fn vertical_proposal(day: &[f32]) -> Option<f64> {
+    let mut histogram = DecayingHistogram::new();
+    day.iter().enumerate().for_each(|(at, cores)| histogram.add(f64::from(*cores), at as f64 / day.len() as f64));
+    histogram.proposal()
+}

@@ -18,6 +18,19 @@ pub struct Policy {
     /// Resources for which replicas may use a node's reserve, at a cost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub soft_reserve: Vec<SoftReserve>,
+    /// The treatment of nodes that show signs of failing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub risks: Option<RiskPolicy>,
+}
+
+/// The treatment of nodes that show signs of failing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RiskPolicy {
+    /// They are reported.
+    Report,
+    /// They are reported, and traffic and replicas leave them.
+    Avoid,
 }
 
 /// Soft rule: free `resource` on a node is worth little unless enough `with` is free there too.

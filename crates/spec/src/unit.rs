@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, Bytes, ConfigFile, Cpu, FixedPorts, Health, Millis, Name, Port, Privilege, ProcessSettings, Protocols,
-    RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser, Volume,
+    Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, Millis, Name, Port, Privilege, ProcessSettings,
+    Protocols, RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser, Volume,
 };
 
 /// The definition of a service's replicas, regardless of the node that they run on.
@@ -28,6 +28,9 @@ pub struct Unit {
     pub cpu: Cpu,
     /// The memory reserved for each replica, which is also its limit.
     pub memory: Bytes,
+    /// The settings by which the cluster changes those two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autosize: Option<Autosize>,
     /// The amounts that each replica needs of other resources that nodes declare.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: BTreeMap<String, Amount>,
@@ -104,6 +107,7 @@ impl Unit {
             process: ProcessSettings::default(),
             cpu,
             memory,
+            autosize: None,
             resources: BTreeMap::new(),
             volumes: BTreeMap::new(),
             ports: BTreeMap::new(),

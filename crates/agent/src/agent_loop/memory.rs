@@ -47,6 +47,7 @@ impl AgentLoop {
             if count > u64::from(run.memory_kills.count) {
                 self.meter.facts().note_memory_kills(id, count - u64::from(run.memory_kills.count));
                 run.memory_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
+                self.sizes.note_kill(id, run, now);
                 run.memory_kills.message = Some(describe(run));
                 changed.push(id.clone());
             }

@@ -14,6 +14,7 @@ mod report;
 mod requirements;
 mod runs;
 mod server_link;
+mod sizes;
 mod system;
 mod tasks;
 mod volumes;
@@ -73,6 +74,7 @@ pub(crate) struct AgentLoop {
     drift: Drift,
     memory_checks: MemoryChecks,
     foreign_ports: ForeignPorts,
+    sizes: sizes::Sizes,
     ended_logs: EndedLogs,
     log_sinks: LogSinks,
     system: NodeSystem,
@@ -120,6 +122,7 @@ impl AgentLoop {
             drift: Drift::default(),
             memory_checks: MemoryChecks::default(),
             foreign_ports: ForeignPorts::default(),
+            sizes: sizes::Sizes::default(),
             ended_logs: EndedLogs::open(&launcher.home, config.ended_logs),
             log_sinks: LogSinks::new(launcher.home.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
@@ -207,6 +210,7 @@ impl AgentLoop {
                 self.apply_generation();
             }
             self.update_files();
+            self.update_sizes();
             self.check_units();
             self.check_memory();
             self.ended_logs.check(since_1970(), self.now());
@@ -291,6 +295,7 @@ impl AgentLoop {
         if let Some(plan) = self.generation.plan() {
             self.meter.facts().follow(plan, &self.launcher.home, &self.state);
         }
+        self.sizes.schedule(self.now());
         self.request_missing();
         self.update_log_sinks();
         // Routes and the addresses of the mesh change while replicas run.
@@ -320,7 +325,7 @@ impl AgentLoop {
             };
             let (actions, next) = decide(wanted, &mut self.state, now);
             if actions.is_empty() {
-                let ports = self.foreign_ports.next();
+                let ports = self.foreign_ports.next().into_iter().chain(self.sizes.next()).min();
                 let next = [
                     next,
                     self.reloads.next(),

@@ -77,6 +77,9 @@ impl AgentLoop {
                 tracing::info!(replica = %id, pid, "started");
                 run.process = Some(process);
                 watch_memory(run);
+                if run.order.size.is_some() {
+                    self.sizes.schedule(now);
+                }
                 for port in run.order.incarnation.ports.values() {
                     self.foreign_ports.remove(*port);
                 }
@@ -88,7 +91,12 @@ impl AgentLoop {
                 self.release_closures();
             }
             RunEvent::NotStarted(error) => self.on_not_started(&id, error),
-            RunEvent::Ended(outcome, exit) => {
+            RunEvent::Ended(mut outcome, exit) => {
+                if let Outcome::OutOfMemory { limit } = &mut outcome {
+                    // Its supervisor knows only the limit that it began with.
+                    *limit = run.order.memory;
+                    self.sizes.note_kill(&id, run, now);
+                }
                 tracing::info!(replica = %id, "{outcome}");
                 run.process = None;
                 self.meter.facts().note_end(&id, &outcome);

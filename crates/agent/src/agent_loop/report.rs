@@ -29,6 +29,7 @@ impl AgentLoop {
             drift: self.drift.findings().into_iter().map(Line::from).collect(),
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
+            killed: self.sizes.killed(self.now()),
             ended_logs: self.ended_logs.replicas().to_vec(),
             copies: self.copies.report(),
             log_sinks: self.log_sinks.troubles(),

@@ -234,6 +234,7 @@ mod tests {
                 folder: None,
                 restart: 0,
                 uses: BTreeMap::new(),
+                size: None,
             };
             plan.replicas.insert("web/0".parse().unwrap(), replica);
         });

@@ -2,6 +2,7 @@
 
 mod counters;
 mod facts;
+mod hardware;
 mod listener;
 mod round_trips;
 mod sampler;

@@ -88,6 +88,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             add_sample(sample.services.entry(id.service).or_default(), own);
         }
         sample.starts = meter.facts().starts.clone().into_iter().collect();
+        sample.hardware = Some(super::hardware::read(std::path::Path::new("/sys")));
         match servers.client().call(SendSample, [&meter.node], &sample).await {
             Ok(next) => {
                 meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use icefield_api::TraceParent;
 use icefield_cgroup::Groups;
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
-use icefield_spec::{Bytes, Run, Stop, StopSignal, StopTarget, Unit, replica_variables};
+use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
 use super::paths::ReplicaPaths;
 use super::ports::first_port_in_use;
@@ -70,6 +70,8 @@ impl Launcher {
         parameters: RunParameters,
     ) -> Result<RunOrder, NotStarted> {
         let (planned, unit) = planned(plan, id)?;
+        let sized = planned.size.map(|Size { cpu, memory }| Unit { cpu, memory, ..unit.clone() });
+        let unit = sized.as_ref().unwrap_or(unit);
         let home = self.home.replica(id);
         self.home.forget_former_name(id);
         if let Some(other) = self.home.former_owner(id) {
@@ -129,6 +131,7 @@ impl Launcher {
             stop_grace: unit.stop_grace,
             drain: drain(unit),
             memory: unit.memory,
+            size: planned.size,
             program,
             folders,
             once: unit.once,

@@ -44,6 +44,9 @@ pub(crate) struct RunOrder {
     #[serde(default)]
     pub(crate) drain: Millis,
     pub(crate) memory: Bytes,
+    /// Its present size, if the cluster chooses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) size: Option<icefield_spec::Size>,
     pub(crate) program: ProgramOrder,
     /// The container or virtual machine that the program runs in. `program` then has only its variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]

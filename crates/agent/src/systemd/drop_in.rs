@@ -67,7 +67,7 @@ impl DropIn<'_> {
                     unit_argument(&mut out, argument);
                 }
                 let _ = writeln!(out, "\nWorkingDirectory={}", path(folder));
-                let _ = writeln!(out, "CPUWeight={}\nMemoryMax={}", cpu_weight(cpu), memory.get());
+                out.push_str(&limits(cpu, memory));
             }
             Part::Of { slice, dynamic_user, files } => {
                 let _ = writeln!(out, "Slice={slice}");
@@ -112,7 +112,12 @@ impl DropIn<'_> {
 
 /// Returns the text of the slice that holds all units of a tree.
 pub(super) fn slice(mark: &str, cpu: Cpu, memory: Bytes) -> String {
-    format!("{mark}\n\n[Slice]\nCPUWeight={}\nMemoryMax={}\n", cpu_weight(cpu), memory.get())
+    format!("{mark}\n\n[Slice]\n{}", limits(cpu, memory))
+}
+
+/// Returns the lines that limit a service or a slice.
+pub(super) fn limits(cpu: Cpu, memory: Bytes) -> String {
+    format!("CPUWeight={}\nMemoryMax={}\n", cpu_weight(cpu), memory.get())
 }
 
 /// Returns the text of the target that represents a replica.

@@ -4,9 +4,11 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use icefield_spec::Size;
 use serde::{Deserialize, Serialize};
 
 use super::SystemdConfig;
+use super::drop_in::limits;
 use crate::accounts::Account;
 use crate::data::record;
 use crate::process::Credentials;
@@ -100,6 +102,19 @@ impl UnitOrder {
             }
         }
         Ok(changed)
+    }
+
+    /// Changes the limits in its files. The manager applies them to the running units when it reloads.
+    pub(crate) fn resize(&mut self, from: Size, to: Size) -> io::Result<()> {
+        let [from, to] = [from, to].map(|size| format!("\n{}", limits(size.cpu, size.memory)));
+        for file in self.files.values_mut() {
+            if let UnitFile::Text(text) = file {
+                *text = text.replace(&from, &to);
+            }
+        }
+        self.install(None)?;
+        self.manager.reload_soon();
+        Ok(())
     }
 
     /// Removes all files from the manager's folder, and reloads the manager.

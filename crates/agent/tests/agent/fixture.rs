@@ -187,7 +187,15 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
         plan.replicas.insert(
             id,
-            PlannedReplica { revision, ports, volumes: None, folder: None, restart: 0, uses: BTreeMap::new() },
+            PlannedReplica {
+                revision,
+                ports,
+                volumes: None,
+                folder: None,
+                restart: 0,
+                uses: BTreeMap::new(),
+                size: None,
+            },
         );
     }
     Generation::new(GenerationNumber::new(number), plan)

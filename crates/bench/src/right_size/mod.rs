@@ -1,5 +1,7 @@
-//! The rules for the number of replicas.
+//! The rules for the number and the size of replicas, and for failing nodes.
 
+mod failures;
+mod planetlab;
 mod rush;
 mod traces;
 
@@ -8,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use icefield_sizing::{Lessons, Meter, Observation, Reading, Scaler, Trace};
+use icefield_sizing::{Lessons, Meter, Observation, Reading, Scaler, Trace, size};
 use icefield_spec::{Autoscale, Bytes, Run, Service, Unit};
 use serde::Serialize;
 
@@ -17,7 +19,8 @@ use crate::{Common, Failure};
 
 #[derive(Debug, Args)]
 pub(crate) struct RightSizeArguments {
-    /// A folder with traces as .csv: a title line, and then a time and a value for every five minutes
+    /// A folder with traces as .csv: a title line, and then a time and a value for every five minutes; and days of PlanetLab as
+    /// planetlab-DATE.csv.gz: a line for each machine, with its name and 288 percentages
     #[arg(long, value_name = "DIR")]
     traces: Option<PathBuf>,
     /// Run examples/rush for three of its days, and draw the last one as SVG into this file
@@ -29,6 +32,10 @@ pub(crate) struct RightSizeArguments {
 pub(crate) struct RightSize {
     name: &'static str,
     traces: Option<Vec<traces::TraceResults>>,
+    planetlab: Option<Vec<planetlab::PairResults>>,
+    failures: Vec<failures::FailureResults>,
+    /// The time to find the sizes of 10,000 services with three replicas each, from two days that were read before.
+    sizes_ms: f64,
     /// The slowest of 100 steps for 10,000 services, each with a forecast.
     decide_ms: f64,
     /// The time to learn from a week of one service, which is done every three hours.
@@ -39,12 +46,37 @@ pub(crate) struct RightSize {
 
 pub(crate) async fn measure(common: &Common, arguments: &RightSizeArguments) -> Result<RightSize, Failure> {
     let traces = arguments.traces.as_deref().map(traces::measure).transpose()?;
-    let (decide_ms, learn_ms) = speed()?;
+    let (planetlab, failures) =
+        (arguments.traces.as_deref().map(planetlab::measure).transpose()?, failures::measure()?);
+    let ((decide_ms, learn_ms), sizes_ms) = (speed()?, speed_of_sizes());
     let rush = match &arguments.rush {
         Some(chart) => Some(rush::measure(common, chart).await?),
         None => None,
     };
-    Ok(RightSize { name: "right-size", traces, decide_ms, learn_ms, rush, machine: Machine::this() })
+    Ok(RightSize {
+        name: "right-size",
+        traces,
+        planetlab,
+        failures,
+        sizes_ms,
+        decide_ms,
+        learn_ms,
+        rush,
+        machine: Machine::this(),
+    })
+}
+
+fn speed_of_sizes() -> f64 {
+    let day: Vec<Vec<f32>> =
+        (0..10_000).map(|service| (0..288).map(|at| 1.0 + ((service + at) as f32).sin()).collect()).collect();
+    let nodes: Vec<Vec<usize>> =
+        (0..1_000).map(|node| (0..30).map(|at| (node * 30 + at) % day.len()).collect()).collect();
+    let (began, day) = (Instant::now(), size::FleetDay(&day));
+    let margin = size::cpu_margin(day.fullness(&nodes, &day.shares(&nodes)));
+    for (share, recent) in day.shares(&nodes).into_iter().zip(day.recent()) {
+        black_box(share.map(|share| size::proposed_cpu(share, margin, recent)));
+    }
+    (began.elapsed().as_secs_f64() * 1e3).round()
 }
 
 fn speed() -> Result<(f64, f64), Failure> {

@@ -32,6 +32,7 @@ fn whole() -> Heartbeat {
         drift: vec!["a unit was changed".into()],
         disk: Some(FullDisk::new(5 << 20, "/data".as_ref())),
         foreign_ports: vec![20_000],
+        killed: Vec::new(),
         log_sinks: vec![LogSinkTrouble::none("central".parse().unwrap())],
         ended_logs: vec!["web/1".parse().unwrap()],
         boot: Some("1b4e28ba".into()),

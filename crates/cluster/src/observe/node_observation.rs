@@ -44,6 +44,8 @@ pub(crate) struct NodeObservation {
     pub(crate) disk: Option<FullDisk>,
     /// The dynamic ports that programs outside the cluster use.
     pub(crate) foreign_ports: BTreeSet<u16>,
+    /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
+    pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on it, but whose logs it still has.
     pub(crate) ended_logs: Vec<ReplicaId>,
     /// The volumes that it copies from other nodes.
@@ -86,6 +88,7 @@ impl NodeObservation {
             // An agent's last heartbeat before its successor takes over does not report the disk.
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
+            killed: heartbeat.killed,
             ended_logs: heartbeat.ended_logs,
             copies: heartbeat.copies,
             log_sinks: heartbeat.log_sinks,

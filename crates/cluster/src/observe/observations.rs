@@ -45,6 +45,8 @@ pub struct Observations {
     /// True once no report has the names that replicas had before [`crate::state::NAMED`].
     has_new_names: bool,
     pub(super) watch: ServerObservations,
+    /// The nodes whose processors were busy lately. Replicas that have no room for more CPU leave only these.
+    pub busy: std::collections::BTreeSet<Name>,
 }
 
 /// An event about a replica. It is recorded only if the replica is placed on that node.
@@ -75,7 +77,15 @@ impl Observations {
             events: Vec::new(),
             has_new_names: false,
             watch: ServerObservations::default(),
+            busy: std::collections::BTreeSet::new(),
         }
+    }
+
+    /// Returns the nodes that have just been silent three times as long as is usual in the fleet.
+    pub fn late_nodes(&self, now: Timestamp) -> Vec<Name> {
+        let is_late =
+            |observed: &NodeObservation| self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual * 3;
+        self.nodes.iter().filter(|(_, observed)| is_late(observed)).map(|(node, _)| node.clone()).collect()
     }
 
     /// Returns a number that rises whenever anything changes that [`crate::view::status`] shows. It never falls, not

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::{Assignment, Demand};
-use icefield_spec::{Amount, Bytes, Name, ReplicaIndex, Revision, Service, ServiceName, Spec, Unit};
+use icefield_spec::{Amount, Bytes, Name, ReplicaIndex, Revision, RiskPolicy, Service, ServiceName, Size, Spec, Unit};
 
 use super::desired_replicas::DesiredReplicas;
 use super::objective::machines;
@@ -17,11 +17,16 @@ pub(super) struct Demands {
     /// True if the sizes of volumes count. They do if any machine declares a disk. Otherwise operators must see to it
     /// themselves that there is room.
     pub(super) volumes_count: bool,
+    /// True if the risks of nodes are costs.
+    pub(super) avoids_risks: bool,
 }
 
 impl Demands {
     pub(super) fn of(spec: &Spec) -> Self {
-        Self { volumes_count: machines(spec).any(|machine| machine.resources.contains_key(DISK)) }
+        Self {
+            volumes_count: machines(spec).any(|machine| machine.resources.contains_key(DISK)),
+            avoids_risks: spec.policy.risks == Some(RiskPolicy::Avoid),
+        }
     }
 
     /// Returns the demands of a service: one for each revision that its own replicas are to have now, and one for each
@@ -49,11 +54,19 @@ impl Demands {
                 alike.entry((is_beside, record.wanted(index, has))).or_default().push(index);
             }
         }
-        let demand = |((beside, revision), indexes): ((bool, Revision), Vec<ReplicaIndex>)| {
-            let unit = &record.units.get(&revision)?.unit;
-            Some(Demand { beside, ..self.demand(revision, unit, service, indexes, ties) })
-        };
-        alike.into_iter().filter_map(demand).collect()
+        let mut demands = Vec::new();
+        for ((beside, revision), indexes) in alike {
+            let Some(planned) = record.units.get(&revision) else { continue };
+            for (Size { cpu, memory }, indexes) in by_size(record, &planned.unit, indexes) {
+                demands.push(Demand {
+                    cpu,
+                    memory,
+                    beside,
+                    ..self.demand(revision, &planned.unit, service, indexes, ties)
+                });
+            }
+        }
+        demands
     }
 
     /// Returns the demand of the replicas `indexes`, which have one revision. `ties` may contain other replicas too.
@@ -66,6 +79,9 @@ impl Demands {
         ties: Option<&BTreeMap<ReplicaIndex, Name>>,
     ) -> Demand {
         let mut demand = Demand::new(revision, unit, service, indexes);
+        if self.avoids_risks {
+            demand.rules.prefer.extend(super::risks::costs());
+        }
         if let Some(ties) = ties {
             let tied = demand.indexes.iter().filter_map(|index| Some((*index, ties.get(index)?.clone())));
             demand.ties = tied.collect();
@@ -78,4 +94,16 @@ impl Demands {
         }
         demand
     }
+}
+
+/// Groups the replicas with one unit by their sizes. There is at least one group.
+fn by_size(record: &ServiceRecord, unit: &Unit, indexes: Vec<ReplicaIndex>) -> BTreeMap<Size, Vec<ReplicaIndex>> {
+    if record.sizes.is_none() || indexes.is_empty() {
+        return BTreeMap::from([(unit.size(), indexes)]);
+    }
+    let mut groups: BTreeMap<Size, Vec<ReplicaIndex>> = BTreeMap::new();
+    for index in indexes {
+        groups.entry(record.size_of(index, unit)).or_default().push(index);
+    }
+    groups
 }

@@ -4,21 +4,13 @@ use icefield_api::{Bond, StateVersion};
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
-use super::holders::permitted;
 use super::incremental_planner::IncrementalPlanner;
-use super::safe_moves::SafeMoves;
+use super::safe_moves::PendingMoves;
 use crate::observe::Observations;
 use crate::{Command, State};
 
-/// The moves away from draining nodes, decided from one basis of the state.
-#[derive(Debug, Default)]
-pub(super) struct DrainMoves {
-    /// The basis and the suspect nodes that the moves were decided from.
-    from: Option<(StateVersion, BTreeSet<Name>)>,
-    changes: Vec<Change>,
-    /// The moves that were possible the last time, so that the same ones are not tried again.
-    tried: SafeMoves,
-}
+/// Moves away from nodes, decided from one basis of the state and one set of suspect nodes.
+pub(super) type DrainMoves = PendingMoves<(StateVersion, BTreeSet<Name>)>;
 
 /// Returns the command that takes the next replicas off draining nodes, if any can leave now.
 ///
@@ -44,19 +36,11 @@ pub(super) fn due(
     if !stays.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes: stays });
     }
-    let from = Some((state.basis, seen.health().suspects.clone()));
-    if leaving.from != from {
+    leaving.update((state.basis, seen.health().suspects.clone()), || {
         let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
-        let changes = planner.without(state, &draining).into_iter().filter(is_move).collect();
-        (leaving.from, leaving.changes) = (from, changes);
-    }
-    let possible = SafeMoves::new(state, seen, planner.wanted(), &leaving.changes, now);
-    if leaving.tried == possible {
-        return None;
-    }
-    leaving.tried.clone_from(&possible);
-    let changes = permitted(state, possible.step(state, planner));
-    (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
+        planner.without(state, &draining).into_iter().filter(is_move).collect()
+    });
+    leaving.step(state, seen, planner, usize::MAX, now)
 }
 
 /// Returns the reason for which `replica` cannot leave its node. There is none if it can run elsewhere, or if it is an

@@ -23,6 +23,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
         host.ports = ports;
     }
     host.labels = state.labels(node);
+    host.labels.extend(state.avoided(&node.name).map(|level| (super::risks::LABEL.to_owned(), level.to_string())));
     host.drivers = Some(record.drivers.iter().cloned().collect());
     host.acceptance = acceptance(state, &node.name, record);
     Some(host)

@@ -1,9 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::StateVersion;
-use icefield_placement::{Acceptance, Change, Engine, Host, Solution};
-use icefield_spec::{FleetNode, MachineFacts, Name, PortRange, ReplicaIndex, ServiceName, Spec};
+use icefield_api::{RiskLevel, StateVersion};
+use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
+use icefield_spec::{FleetNode, MachineFacts, Name, PortRange, ReplicaIndex, ServiceName, Size, Spec};
 
 use super::demands::Demands;
 use super::desired_replicas::{DesiredReplicas, nodes_of};
@@ -41,6 +41,7 @@ struct NodeInputs {
     drivers: Vec<String>,
     foreign_ports: BTreeSet<u16>,
     reported: Option<MachineFacts>,
+    risk: Option<RiskLevel>,
 }
 
 /// The facts that a service's demands were made from, besides its declaration and the placement.
@@ -75,6 +76,7 @@ impl NodeInputs {
             drivers: record.drivers.clone(),
             foreign_ports,
             reported,
+            risk: state.avoided(node),
         })
     }
 }
@@ -119,6 +121,62 @@ impl IncrementalPlanner {
             self.engine.set_host(host);
         }
         changes
+    }
+
+    /// Returns moves of `replicas` to nodes that have room for the sizes that their services want. The state must have been solved
+    /// before.
+    pub(super) fn with_wanted_sizes(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+        let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
+        for replica in replicas {
+            let Some(record) = state.services.get(&replica.service) else { continue };
+            if let Some(sizes) = &mut records.entry(&replica.service).or_insert_with(|| record.clone()).sizes {
+                sizes.granted.insert(replica.index, sizes.wanted);
+            }
+            self.engine.set_replica(replica.clone(), None);
+        }
+        records.iter().for_each(|(name, record)| self.set_demands(state, name, record));
+        let changes = self.engine.solve().changes;
+        for (name, record) in records.keys().filter_map(|name| state.services.get_key_value(*name)) {
+            self.set_demands(state, name, record);
+        }
+        for replica in replicas {
+            self.engine.set_replica(replica.clone(), state.placed.get(replica).cloned());
+        }
+        // Room that others would have to make is not there.
+        let displaced = changes.iter().filter(|change| !replicas.contains(&change.replica));
+        let crowded: BTreeSet<&Name> =
+            displaced.filter_map(|change| Some(&state.placed.get(&change.replica)?.node)).collect();
+        let as_move = |change: &Change| {
+            let (ChangeKind::Place { to }, from) = (&change.kind, &state.placed.get(&change.replica)?.node) else {
+                return None;
+            };
+            let (kind, reason) = (
+                ChangeKind::Move { from: from.clone(), to: to.clone() },
+                format!("{from} has no room for its new size"),
+            );
+            (to.node != *from && !crowded.contains(&to.node)).then(|| Change {
+                replica: change.replica.clone(),
+                kind,
+                reason,
+            })
+        };
+        changes.iter().filter_map(as_move).collect()
+    }
+
+    fn set_demands(&mut self, state: &State, name: &ServiceName, record: &ServiceRecord) {
+        if let Some(service) = state.spec.as_ref().and_then(|spec| spec.services.get(name)) {
+            self.engine.set_service(name.clone(), self.demands.make(state, &self.wanted, name, service, record));
+        }
+    }
+
+    /// Returns the room on a node, as of the last decision; see [`Engine::room_on`].
+    pub(super) fn room_on(&mut self, node: &Name) -> Size {
+        self.engine.room_on(node)
+    }
+
+    /// Returns the room in a quota, as of the last decision; see [`Engine::room_in`].
+    pub(super) fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+        self.engine.room_in(namespace)
     }
 
     /// Returns the replicas that the services are to have, as of the last decision.

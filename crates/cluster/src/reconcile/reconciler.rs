@@ -8,7 +8,8 @@ use super::drain::DrainMoves;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use super::{
-    Config, bases, drain, health, holders, jobs, leases, moves, pushes, rebalance, rollouts, stranded, troubles, trust,
+    Config, bases, drain, health, holders, jobs, leases, moves, pushes, rebalance, risks, rollouts, sizes, stranded,
+    troubles, trust,
 };
 use crate::observe::{ForeignPorts, Observations};
 use crate::{Command, State};
@@ -42,6 +43,10 @@ pub struct Reconciler {
     leaving: DrainMoves,
     /// The moves of a rebalancing that were tried last.
     tried: SafeMoves,
+    /// The moves to nodes with room for new sizes.
+    growing: sizes::SizeMoves,
+    /// The moves away from nodes with a high risk.
+    escaping: DrainMoves,
     /// The turns of interrupted pushes for which the way back was proposed.
     undone: BTreeSet<u64>,
     /// The number of placement decisions so far.
@@ -106,6 +111,7 @@ impl Reconciler {
         leases.extend(holders::due(state, seen, config, now));
         leases.extend(troubles::due(state, seen, now));
         leases.extend(moves::due(state, seen, now));
+        leases.extend(sizes::after_kills(state, seen, now));
         if !leases.is_empty() || state.spec.is_none() {
             return (leases, None);
         }
@@ -136,6 +142,12 @@ impl Reconciler {
                 commands.extend(bases::due(state, seen, now));
                 if commands.is_empty() {
                     commands.extend(drain::due(state, seen, &mut self.planner, &mut self.leaving, now));
+                }
+                if commands.is_empty() {
+                    commands.extend(sizes::due(state, seen, &mut self.planner, &mut self.growing, now));
+                }
+                if commands.is_empty() {
+                    commands.extend(risks::due(state, seen, &mut self.planner, &mut self.escaping, now));
                 }
                 if commands.is_empty() {
                     commands.extend(rebalance::due(state, seen, &mut self.planner, &mut self.tried, now));

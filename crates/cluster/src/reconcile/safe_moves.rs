@@ -5,10 +5,11 @@ use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{ServiceName, Timestamp};
 
 use super::desired_replicas::DesiredReplicas;
+use super::holders::permitted;
 use super::incremental_planner::IncrementalPlanner;
 use super::replica_view::{ReplicaHealth, ReplicaView};
-use crate::State;
 use crate::observe::Observations;
+use crate::{Command, State};
 
 /// The moves that could be made now, as far as the health of services goes.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -26,6 +27,24 @@ struct Move {
     change: Change,
     /// True if the replica serves on its present node.
     serves: bool,
+}
+
+/// Returns the number of a service's replicas that may be taken down now.
+pub(super) fn may_go_down(
+    state: &State,
+    seen: &Observations,
+    wanted: &DesiredReplicas,
+    name: &ServiceName,
+    now: Timestamp,
+) -> u32 {
+    let service = state.spec.as_deref().and_then(|spec| spec.services.get(name));
+    let Some((service, record)) = service.zip(state.services.get(name)) else { return 0 };
+    let health = |index| {
+        ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), service.update.healthy_for, now).health
+    };
+    let unproven =
+        wanted.own(name, service, record).into_iter().filter(|index| health(*index) != ReplicaHealth::Proven);
+    service.update.max_unavailable.max(1).saturating_sub(u32::try_from(unproven.count()).unwrap_or(u32::MAX))
 }
 
 impl SafeMoves {
@@ -57,22 +76,14 @@ impl SafeMoves {
         now: Timestamp,
     ) -> Option<Move> {
         let name = &change.replica.service;
-        let index = change.replica.index;
         let service = state.spec.as_deref()?.services.get(name)?;
         let record = state.services.get(name)?;
         if record.rollout.is_under_way() && !record.rollout.rests() {
             return None;
         }
-        let max_unavailable = service.update.max_unavailable;
-        let healthy_for = service.update.healthy_for;
-        let health =
-            |index| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now).health;
-        let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| {
-            let indexes = wanted.own(name, service, record).into_iter();
-            let unproven = indexes.filter(|index| health(*index) != ReplicaHealth::Proven).count();
-            max_unavailable.max(1).saturating_sub(u32::try_from(unproven).unwrap_or(u32::MAX))
-        });
-        let serves = match health(index) {
+        let view = ReplicaView::new(state, seen, change.replica.clone(), service.update.healthy_for, now);
+        let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| may_go_down(state, seen, wanted, name, now));
+        let serves = match view.health {
             // A replica that does not serve can move at any time.
             ReplicaHealth::Down | ReplicaHealth::Nowhere => false,
             ReplicaHealth::Healthy | ReplicaHealth::Proven if allowed > 0 => true,
@@ -115,6 +126,46 @@ impl SafeMoves {
             }
         }
         step
+    }
+}
+
+/// Moves that wait for their turn. They are decided once for each `K`, which must hold all that they depend on.
+#[derive(Debug, Default)]
+pub(super) struct PendingMoves<K> {
+    from: Option<K>,
+    changes: Vec<Change>,
+    /// The moves that were possible the last time, so that the same ones are not tried again.
+    tried: SafeMoves,
+}
+
+impl<K: PartialEq> PendingMoves<K> {
+    /// Decides the moves anew, unless they were decided from `from`.
+    pub(super) fn update(&mut self, from: K, decide: impl FnOnce() -> Vec<Change>) {
+        if self.from.as_ref() != Some(&from) {
+            (self.from, self.changes) = (Some(from), decide());
+        }
+    }
+
+    /// Returns the command with at most `most` of the moves, if any can be made now.
+    pub(super) fn step(
+        &mut self,
+        state: &State,
+        seen: &Observations,
+        planner: &mut IncrementalPlanner,
+        most: usize,
+        now: Timestamp,
+    ) -> Option<Command> {
+        let possible = SafeMoves::new(state, seen, planner.wanted(), &self.changes, now);
+        if self.tried == possible {
+            return None;
+        }
+        self.tried.clone_from(&possible);
+        let mut changes = possible.step(state, planner);
+        if changes.len() > most {
+            changes = planner.fitting(state, &changes[..most])?;
+        }
+        let changes = permitted(state, changes);
+        (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
     }
 }
 

@@ -28,6 +28,7 @@ impl State {
         changed.extend(self.with_other_sinks(before.as_deref()));
         changed.extend(self.gateway_nodes(before.as_deref()));
         changed.extend(self.with_other_mesh(before.as_deref()));
+        changed.extend(self.nodes_with_sizes(before.as_deref()));
         self.refresh(&changed);
         self.log_all(events);
         Ok(Effect::Basis)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use icefield_api::{ScaleReason, StateVersion};
 use icefield_placement::ReplicaId;
-use icefield_spec::{ServiceName, Spec, Timestamp};
+use icefield_spec::{Autoscale, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventBatch, EventDetails, SpecEvent};
@@ -68,8 +68,14 @@ impl State {
     pub(in crate::state) fn fill_in_replicas(&self, spec: &mut Spec) {
         let pinned = self.scales.lasting(spec);
         for (name, service) in &mut spec.services {
-            let current = self.spec.as_ref().and_then(|spec| spec.services.get(name)).unwrap_or(service).replicas;
-            let chosen = service.autoscale.as_ref().map(|auto| auto.clamp(current));
+            let before = self.spec.as_ref().and_then(|spec| spec.services.get(name)).unwrap_or(service);
+            // Another `min` is the way to accept a proposal.
+            let has_other_min =
+                |auto: &Autoscale| before.autoscale.as_ref().is_some_and(|before| before.min != auto.min);
+            let chosen = service.autoscale.as_ref().map(|auto| match auto.recommend && has_other_min(auto) {
+                true => auto.min,
+                false => auto.clamp(before.replicas),
+            });
             service.replicas = pinned.get(name).map(|scale| scale.replicas).or(chosen).unwrap_or(service.replicas);
         }
     }
@@ -77,8 +83,6 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::Autoscale;
-
     use super::*;
     use crate::state::Command;
     use crate::state::sample::{Sample, name, spec, time};

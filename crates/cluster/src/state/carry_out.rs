@@ -144,6 +144,9 @@ impl State {
             Command::Steer { at, service, action } => self.steer(version, at, &service, action),
             Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
             Command::Autoscale { at, changes } => Ok(self.autoscale(version, at, changes)),
+            Command::Resize { at, changes } => Ok(self.resize(at, changes)),
+            Command::GrantSizes { at, seen, grants } => self.grant_sizes(version, at, seen, grants),
+            Command::Risks { at, changes } => Ok(self.set_risks(at, changes)),
             Command::Base { at, base, to, seen, step } => {
                 self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
             }

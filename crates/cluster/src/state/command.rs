@@ -9,7 +9,9 @@ use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, S
 use serde::{Deserialize, Serialize};
 
 use super::expected::{ExpectedState, Outdated};
-use super::{BaseStep, JobStep, Refusal, ReplicaChange, SecretStep, TroubleStep, TrustStep, VolumeStep};
+use super::{
+    BaseStep, JobStep, Refusal, ReplicaChange, SecretStep, SizeChange, SizeGrants, TroubleStep, TrustStep, VolumeStep,
+};
 
 /// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
 /// server that proposed the command. No field may be called like one of [`super::Proposal`], which they are written beside.
@@ -154,6 +156,29 @@ pub enum Command {
         at: Timestamp,
         /// The changes. Those that no longer fit the state are left out.
         changes: Vec<ReplicaChange>,
+    },
+    /// Sets the sizes that the leader has chosen for services. Only from version 12 of the commands on.
+    Resize {
+        /// The time.
+        at: Timestamp,
+        /// The changes. Those that no longer fit the state are left out.
+        changes: Vec<SizeChange>,
+    },
+    /// Gives replicas the sizes that their services want. Only from version 12 of the commands on.
+    GrantSizes {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state in which there was room for them.
+        seen: StateVersion,
+        /// The sizes.
+        grants: SizeGrants,
+    },
+    /// Records the risks of nodes. Only from version 12 of the commands on.
+    Risks {
+        /// The time.
+        at: Timestamp,
+        /// The nodes whose risks have changed; `None` for those that have none any more.
+        changes: std::collections::BTreeMap<Name, Option<icefield_api::Risk>>,
     },
     /// Takes a step of a base's rollout, or carries out a user's action on it.
     Base {

@@ -106,6 +106,7 @@ mod tests {
                 compared: None,
                 details,
                 failures: 0,
+                recommended: None,
             };
             RoundStep::Report { declaration: None, turn, report }
         };

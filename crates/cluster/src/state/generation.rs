@@ -33,6 +33,7 @@ impl State {
         self.plan_volumes(&mut plan);
         self.plan_moves(&mut plan);
         self.plan_restarts(&mut plan);
+        self.plan_sizes(&mut plan);
         self.plan_gateways(&mut plan);
         Some(plan)
     }

@@ -48,6 +48,7 @@ mod repositories;
 mod request;
 mod requests;
 mod restart;
+mod risks;
 mod rollout;
 mod rollout_record;
 mod rollout_steps;
@@ -58,6 +59,7 @@ mod scale;
 mod secrets;
 mod service_record;
 mod shortlist;
+mod sizes;
 mod steer;
 mod subject;
 mod systems;
@@ -108,6 +110,7 @@ pub use scale::Scales;
 pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, SecretStep, Secrets, Version};
 pub use service_record::ServiceRecord;
 pub use shortlist::Shortlist;
+pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use ties::Ties;
 pub use troubles::{TroubleStep, Troubles};
 pub use trust::{
@@ -175,6 +178,9 @@ pub struct State {
     /// The troubles of machines that have been logged as events. So there is one event of each, whichever server leads.
     #[serde(default, skip_serializing_if = "Troubles::is_empty")]
     pub troubles: Troubles,
+    /// The nodes that show signs of failing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub risks: BTreeMap<Name, icefield_api::Risk>,
     /// The services whose number of replicas a user has set.
     #[serde(default, skip_serializing_if = "Scales::is_empty")]
     pub scales: Scales,

@@ -113,6 +113,7 @@ impl State {
             attempts: _,
             commands: _,
             troubles: _,
+            risks: _,
             events: _,
             routine: _,
             last_event: _,

@@ -49,6 +49,7 @@ impl State {
                     nodes.insert(from);
                     self.placed.remove(version, &replica);
                     self.disown_volumes(&replica);
+                    self.forget_size(&replica);
                     lost.push((replica, reason));
                 }
             }

@@ -6,7 +6,7 @@ use icefield_plan::{PlannedUnit, VolumeFolder};
 use icefield_spec::{Name, ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::Rollout;
+use super::{ChosenSizes, Rollout};
 
 /// The cluster's record of a service, besides its declaration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,9 @@ pub struct ServiceRecord {
     /// restart led to, which is its number for the agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restarts: BTreeMap<ReplicaIndex, StateVersion>,
+    /// The sizes of the replicas, once the cluster has chosen any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<ChosenSizes>,
     /// The last version with a change that steps of the rollout depend on: of the declaration or the rollout itself.
     #[serde(default)]
     pub basis: StateVersion,
@@ -111,6 +114,7 @@ impl ServiceRecord {
             volumes: BTreeMap::new(),
             folders: BTreeMap::new(),
             restarts: BTreeMap::new(),
+            sizes: None,
             basis: StateVersion::default(),
             rollout,
             past: VecDeque::new(),
@@ -184,6 +188,9 @@ impl ServiceRecord {
         placed: &BTreeMap<ReplicaIndex, Revision>,
         at: Timestamp,
     ) -> bool {
+        if let Some(before) = before {
+            self.keep_size(&before.unit, &service.unit);
+        }
         let revision = service.revision();
         let failed = self.rollout.to == revision
             && matches!(

@@ -55,6 +55,7 @@ pub fn unseen_node(name: &Name) -> NodeStatus {
         applied: None,
         system: None,
         returns: None,
+        risk: None,
         log_sinks: Vec::new(),
         message: None,
     }
@@ -100,14 +101,14 @@ fn undeclared_node(state: &State, seen: &Observations, name: &Name, record: &Nod
 fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mut node: NodeStatus) -> NodeStatus {
     let mut cpu = 0_u64;
     let mut memory = 0_u64;
-    for (replica, assignment) in state.placed.on_node(node.name.as_str()) {
+    for (replica, _) in state.placed.on_node(node.name.as_str()) {
         node.replicas += 1;
-        let service = state.services.get(&replica.service);
-        if let Some(planned) = service.and_then(|service| service.units.get(&assignment.revision)) {
-            cpu = cpu.saturating_add(planned.unit.cpu.millis());
-            memory = memory.saturating_add(planned.unit.memory.get());
+        if let Some(size) = state.size_of(replica).filter(|_| state.services.contains_key(&replica.service)) {
+            cpu = cpu.saturating_add(size.cpu.millis());
+            memory = memory.saturating_add(size.memory.get());
         }
     }
+    node.risk = state.risks.get(&node.name).copied();
     node.cpu_used = Cpu::from_millis(cpu);
     node.memory_used = Bytes::new(memory);
     node.enrolled = state.is_enrolled(&node.name);

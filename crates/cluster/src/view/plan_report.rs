@@ -103,6 +103,7 @@ fn report(
         placement,
         unplaced: unplaced.collect(),
         scaled: Vec::new(),
+        sizes: BTreeMap::new(),
         basis: None,
     }
 }

@@ -49,6 +49,9 @@ pub(super) fn service_status(
         priority: declared.map_or(0, |service| service.priority),
         desired: u32::try_from(own.len()).unwrap_or(u32::MAX),
         auto: declared.and_then(|service| service.autoscale.as_ref()).map(|auto| [auto.min, auto.max]),
+        size: declared
+            .filter(|service| service.unit.autosize.is_some())
+            .map(|service| super::sizing(state, name, &service.unit)),
         scale: state.scales.get(name).cloned(),
         running: counted(&|row| row.state.is_running()),
         healthy: counted(&healthy),

@@ -1,6 +1,6 @@
 //! The shares of a service's requests that proxies send to its replicas.
 
-use icefield_api::{RolloutPhase, RolloutState};
+use icefield_api::{RiskLevel, RolloutPhase, RolloutState};
 use icefield_plan::Endpoint;
 use icefield_spec::ServiceName;
 
@@ -11,27 +11,44 @@ const EVEN: f64 = 10_000.0;
 /// The most that a replica gets, as a multiple of an even share.
 const HEADROOM: f64 = 2.0;
 
-/// Gives the endpoints of `service` their weights, if a rollout wants its canaries to have a certain share.
+/// Gives the endpoints of `service` their weights, if a rollout wants its canaries to have a certain share, or if nodes are avoided.
 pub(super) fn weigh(state: &State, service: &ServiceName, endpoints: &mut [Endpoint]) {
-    let percent = state.spec.as_ref().and_then(|spec| spec.services.get(service)?.update.traffic);
-    let Some((percent, record)) = percent.zip(state.services.get(service)) else { return };
-    let rollout = &record.rollout;
+    let canary = canary_shares(state, service, endpoints);
+    if canary.is_none() && endpoints.iter().all(|endpoint| state.avoided(&endpoint.node).is_none()) {
+        return;
+    }
+    let mut shares = canary.unwrap_or_else(|| vec![1.0; endpoints.len()]);
+    for (share, endpoint) in shares.iter_mut().zip(&*endpoints) {
+        *share *= match state.avoided(&endpoint.node) {
+            None => 1.0,
+            Some(RiskLevel::Raised) => 0.5,
+            Some(RiskLevel::High) => 0.1,
+        };
+    }
+    let sum: f64 = shares.iter().sum();
+    shares.iter_mut().for_each(|share| *share /= sum);
+    for (endpoint, weight) in endpoints.iter_mut().zip(bearable(&shares)) {
+        endpoint.weight = Some(weight);
+    }
+}
+
+/// Returns the share of each endpoint, if a rollout wants its canaries to have a certain one.
+fn canary_shares(state: &State, service: &ServiceName, endpoints: &[Endpoint]) -> Option<Vec<f64>> {
+    let percent = state.spec.as_ref()?.services.get(service)?.update.traffic?;
+    let rollout = &state.services.get(service)?.rollout;
     if rollout.state != RolloutState::Progressing || !matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held)
     {
-        return;
+        return None;
     }
     let is_canary =
         |endpoint: &Endpoint| rollout.advanced.contains(&endpoint.index) || rollout.surge.contains(&endpoint.index);
     let canaries = endpoints.iter().filter(|endpoint| is_canary(endpoint)).count();
     if canaries == 0 || canaries == endpoints.len() {
-        return;
+        return None;
     }
     let share = f64::from(percent.min(100)) / 100.0;
     let (new, old) = (share / canaries as f64, (1.0 - share) / (endpoints.len() - canaries) as f64);
-    let wanted: Vec<f64> = endpoints.iter().map(|endpoint| if is_canary(endpoint) { new } else { old }).collect();
-    for (endpoint, weight) in endpoints.iter_mut().zip(bearable(&wanted)) {
-        endpoint.weight = Some(weight);
-    }
+    Some(endpoints.iter().map(|endpoint| if is_canary(endpoint) { new } else { old }).collect())
 }
 
 /// Returns the weights for `shares`, whose sum is 1. They move towards even ones until no replica gets more than it can carry.

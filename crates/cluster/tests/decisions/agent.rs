@@ -27,6 +27,8 @@ pub(crate) struct Agent {
     pub(crate) processes: BTreeMap<ReplicaId, Process>,
     /// The node's system, if its agent activates any.
     pub(crate) system: Option<System>,
+    /// The replicas that it reports as killed for want of memory.
+    pub(crate) killed: Vec<(ReplicaId, Bytes)>,
     /// The number of its starts.
     pub(crate) started: u64,
     /// The time of its last message.
@@ -152,7 +154,8 @@ impl Agent {
         Heartbeat {
             number: 0,
             api: "https://10.0.0.1:1".parse().ok(),
-            drivers: vec!["exec".parse().expect("a name")],
+            drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
+            killed: self.killed.clone(),
             generation: self.number,
             replicas: self.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
             system: self.system.as_ref().map(|system| system.report.clone()),

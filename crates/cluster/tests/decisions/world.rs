@@ -94,7 +94,10 @@ impl World {
     pub(crate) fn propose(&mut self, command: Command) -> Applied {
         self.version = self.version.next();
         let numbers = self.generations();
-        let applied = self.state.apply(self.version, command);
+        // A command that cannot be read from the log would stop every server.
+        let logged = serde_json::to_string(&icefield_cluster::state::Proposal::from(command)).unwrap();
+        let applied =
+            self.state.apply(self.version, serde_json::from_str::<icefield_cluster::state::Proposal>(&logged).unwrap());
         for service in self.state.ties.services() {
             for (index, assignment) in self.state.placed.placement().service(service.as_str()) {
                 let tie = self.state.ties.get(&ReplicaId::new(service.clone(), index));

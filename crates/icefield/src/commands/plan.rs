@@ -82,6 +82,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         output::json(&report)?;
     } else {
         output::print(&render::plan(&report))?;
+        if !report.sizes.is_empty() {
+            output::print(&format!("\n{}", render::sizes(&report.sizes)))?;
+        }
         if let Some(selection) = &selection {
             selection.explain();
         }

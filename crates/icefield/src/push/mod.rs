@@ -4,6 +4,7 @@
 mod build;
 mod commands;
 mod deploy;
+mod recommended;
 mod rollout;
 mod round;
 mod worker;

@@ -12,9 +12,10 @@ use icefield_api::{
 };
 use icefield_lang::{Edit, edit};
 use icefield_push::{Remote, Session};
-use icefield_spec::{DeclarationName, Image, Run, Spec};
+use icefield_spec::{DeclarationName, Image, Revision, Run, Spec};
 
 use super::build::Commit;
+use super::recommended::recommended;
 use super::rollout::Waiting;
 use super::worker::units;
 use super::{Pipeline, Workshop};
@@ -49,6 +50,7 @@ pub(super) fn run(
     let pipeline = Pipeline { session, workshop, client: &client, lease: &lease, say: &say };
     let (at, outcome, details) = (connect::now(), FollowOutcome::Unreachable, Vec::new());
     let report = status.report.unwrap_or(FollowReport {
+        recommended: None,
         at,
         outcome,
         fetched: None,
@@ -90,12 +92,13 @@ impl Round<'_> {
         let remote = Remote::new(session, (&workshop.sandbox, &policy), self.declaration, (self.follow, credentials))?;
         let commit = remote.fetch()?;
         let (releases, changed) = self.history()?;
+        let (recommended, is_proposed) = self.recommended();
         let report = &mut self.report;
         if report.fetched.replace(commit.clone()).as_ref() != Some(&commit) {
             report.failures = 0;
         }
         let is_settled = report.applied.as_ref() == Some(&commit) && report.compared >= changed && report.failures == 0;
-        if is_settled && before != FollowOutcome::Unreachable {
+        if is_settled && is_proposed && before != FollowOutcome::Unreachable {
             report.outcome = if before == FollowOutcome::Healed { FollowOutcome::InSync } else { before };
             report.details.retain(|_| before != FollowOutcome::Healed);
             return Ok(());
@@ -108,7 +111,17 @@ impl Round<'_> {
         }
         remote.check_signatures(report.applied.as_ref(), &commit)?;
         report.compared = changed;
-        self.reconcile(&remote, commit, releases.first())
+        self.reconcile(&remote, commit, releases.first(), recommended)
+    }
+
+    /// Returns the proposals of `auto()`, and true if the last round has had the same ones. No deploy fails for want of them.
+    fn recommended(&mut self) -> (Vec<Edit>, bool) {
+        let Pipeline { session, client, .. } = self.pipeline;
+        let edits = self.follow.review.as_ref().and_then(|_| session.wait(recommended(client, self.declaration)).ok());
+        let Some(edits) = edits else { return (Vec::new(), true) };
+        let hash = (!edits.is_empty()).then(|| Revision::of(&edits.iter().map(describe).collect::<Vec<_>>()));
+        let is_same = std::mem::replace(&mut self.report.recommended, hash) == hash;
+        (edits, is_same)
     }
 
     /// Returns the declaration's releases, and the version of its last change.
@@ -131,6 +144,7 @@ impl Round<'_> {
         remote: &Remote<'_>,
         commit: CommitId,
         before: Option<&Release>,
+        recommended: Vec<Edit>,
     ) -> Result<(), CommandError> {
         let (pipeline, follow) = (self.pipeline, self.follow);
         let folder = pipeline.session.new_path("source");
@@ -145,6 +159,12 @@ impl Round<'_> {
         let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
         let mut plan = pipeline.plan(&request)?;
         let is_new = self.report.applied.as_ref() != Some(&commit);
+        if is_new {
+            // They were made for the commit before.
+            self.report.recommended = None;
+        } else {
+            edits.extend(recommended);
+        }
         // An apply ends a scale if the file has another number than before.
         plan.scaled.retain(|scaled| scaled.file == scaled.scale.declared);
         let mut details = drift(&plan, is_new);
@@ -198,10 +218,7 @@ impl Round<'_> {
                 .iter()
                 .filter_map(|(path, text)| Some((path.clone(), edit(changed.get(path).unwrap_or(text), change)?)));
             let edited: Vec<_> = edited.collect();
-            lines.extend((!edited.is_empty()).then(|| match change {
-                Edit::Replicas { service, replicas } => format!("- {service} runs {replicas} replicas"),
-                Edit::Digest { image, digest } => format!("- {image} is {digest}"),
-            }));
+            lines.extend((!edited.is_empty()).then(|| describe(change)));
             changed.extend(edited);
         }
         if changed.is_empty() {
@@ -218,6 +235,17 @@ impl Round<'_> {
             commit.short(),
             crate::render::count(lines.len() as u64, "change")
         )))
+    }
+}
+
+/// Returns the line about a change in the message of a commit.
+fn describe(change: &Edit) -> String {
+    match change {
+        Edit::Replicas { service, replicas } => format!("- {service} runs {replicas} replicas"),
+        Edit::Auto { service, parameter, value, .. } => {
+            format!("- {service} needs {parameter} = {value}, by its last day")
+        }
+        Edit::Digest { image, digest } => format!("- {image} is {digest}"),
     }
 }
 

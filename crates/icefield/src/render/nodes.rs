@@ -48,6 +48,7 @@ fn log_sink(trouble: &LogSinkTrouble) -> Vec<String> {
 fn note(node: &NodeStatus, own: &[&TroubleKind], shown_elsewhere: bool) -> String {
     let mut parts = troubles::notes(own);
     parts.extend(messages(node).filter(|message| !shown_elsewhere || !is_about_limits(message)).map(str::to_owned));
+    parts.extend(node.risk.map(|risk| risk.to_string()));
     parts.extend(node.log_sinks.iter().flat_map(log_sink));
     if let Some(system) = &node.system {
         let state = system.state;

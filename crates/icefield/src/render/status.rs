@@ -5,7 +5,7 @@ use crate::render::event::time;
 use crate::render::namespace::own_namespace;
 use crate::render::rollout_state::rollout_state;
 use crate::render::troubles::{is_full, of, troubles};
-use crate::render::{Table, bases, jobs, nodes, scaled};
+use crate::render::{Table, bases, jobs, nodes, scaled, sizes};
 
 /// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are left out first.
 pub(crate) fn status(status: &Status, rows: usize) -> String {
@@ -19,7 +19,8 @@ pub(crate) fn status(status: &Status, rows: usize) -> String {
         let parts: Vec<&str> = parts.iter().copied().filter(|part| !part.is_empty()).collect();
         parts.join("\n")
     };
-    let whole = blocks(&[&head, &services, &jobs, &replicas, &bases, &nodes]);
+    let sizes = sizes(sized(status).filter(|(_, size)| size.is_notable()));
+    let whole = blocks(&[&head, &services, &sizes, &jobs, &replicas, &bases, &nodes]);
     if whole.lines().count() <= rows {
         return whole;
     }
@@ -34,8 +35,17 @@ pub(crate) fn status(status: &Status, rows: usize) -> String {
 
 /// Returns a service with its replicas and their nodes. `status` must hold nothing else.
 pub(crate) fn service(status: &Status) -> String {
-    let parts = [services(&status.services), replicas(&status.services), nodes(&status.nodes, &status.troubles)];
+    let parts = [
+        services(&status.services),
+        sizes(sized(status)),
+        replicas(&status.services),
+        nodes(&status.nodes, &status.troubles),
+    ];
     parts.iter().filter(|part| !part.is_empty()).cloned().collect::<Vec<_>>().join("\n")
+}
+
+fn sized(status: &Status) -> impl Iterator<Item = (&icefield_spec::ServiceName, &icefield_api::Sizing)> {
+    status.services.iter().filter_map(|service| Some((&service.name, service.size.as_ref()?)))
 }
 
 fn head(status: &Status) -> String {

@@ -1,19 +1,51 @@
 use std::cell::RefCell;
+use std::fmt::Display;
+use std::str::FromStr;
 
-use icefield_spec::{Autoscale, Level, LoadTarget, Service};
+use icefield_spec::{Autoscale, Bounds, Bytes, Cpu, Level, LoadTarget, Millis, Service};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::component::Component;
-use crate::docs::{FunctionDoc, optional, required};
+use crate::docs::{FunctionDoc, optional};
+
+/// The defaults of `min`, `start` and `max` for `cpu`.
+pub(super) const CPU: [Cpu; 3] = [Cpu::from_millis(10), Cpu::from_millis(100), Cpu::from_millis(4_000)];
+/// The same for `memory`.
+pub(super) const MEMORY: [Bytes; 3] = [Bytes::new(64 << 20), Bytes::new(256 << 20), Bytes::new(8 << 30)];
+
+/// The arguments of `auto()`. Its amounts are kept as written, because their meaning depends on what it is given for.
+#[derive(Debug, Clone)]
+pub(crate) struct Auto {
+    min: Option<String>,
+    max: Option<String>,
+    start: Option<String>,
+    target: Option<LoadTarget>,
+    hold: Option<Millis>,
+    learn: Option<bool>,
+    day: Millis,
+    recommend: bool,
+}
 
 pub(crate) static AUTO: Function = Function {
     doc: FunctionDoc {
         name: "auto",
-        summary: "A number of replicas that follows the load. `icefield forecast` shows what the cluster expects, and why it acts.",
+        summary: "A number of replicas that follows the load, or their cpu or memory that follows their use. `icefield forecast` and \
+                  `icefield status` show what the cluster expects, and why it acts.",
         parameters: &[
-            optional("min", "2", "1", "The fewest replicas."),
-            required("max", "40", "The most replicas."),
+            optional("min", "2", "None", "The least: by default 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
+            optional(
+                "max",
+                "40",
+                "None",
+                "The most: by default 4 cores, or \"8GiB\" of memory. Required for replicas.",
+            ),
+            optional(
+                "start",
+                "\"1GiB\"",
+                "None",
+                "The cpu or memory of a new service: by default \"100m\" or \"256MiB\". Others begin with what they have.",
+            ),
             optional(
                 "target",
                 "{\"cpu\": 0.7}",
@@ -32,32 +64,86 @@ pub(crate) static AUTO: Function = Function {
                 "learn",
                 "False",
                 "True",
-                "False for the plain rule alone: no forecasts, and no other rule that would have done better.",
+                "False for the plain rule for replicas alone: no forecasts, and no other rule that would have done better.",
             ),
-            optional(
-                "mode",
-                "\"recommend\"",
-                "\"act\"",
-                "\"act\" changes the number; \"recommend\" only proposes changes, as events.",
-            ),
+            optional("mode", "\"recommend\"", "\"act\"", "\"act\" makes changes; \"recommend\" only proposes them."),
         ],
-        example: "service(\"api\", run = exec([\"./api\"]), replicas = auto(min = 2, max = 40, target = {\"cpu\": 0.7}))",
+        example: "service(\"api\", run = exec([\"./api\"]), memory = auto(), replicas = auto(min = 2, max = 40, target = {\"cpu\": 0.7}))",
     },
     call: |call| {
-        let number = |arg: &Arg<'_, '_>| arg.whole(1, i64::from(Service::MAX_REPLICAS));
-        let (min, max) = (call.field_or("min", 1, number), call.field("max", number));
-        let usual = Autoscale::new(min, max.unwrap_or(min));
-        let auto = Autoscale {
-            target: call.field_or("target", usual.target.clone(), target),
-            hold: call.field_or("hold", usual.hold, |arg| arg.millis()),
-            day: call.field_or("day", usual.day, |arg| arg.millis()),
-            learn: call.field_or("learn", usual.learn, |arg| arg.flag()),
+        let auto = Auto {
+            min: call.field("min", written),
+            max: call.field("max", written),
+            start: call.field("start", written),
+            target: call.field("target", target),
+            hold: call.field("hold", |arg| arg.millis()),
+            learn: call.field("learn", |arg| arg.flag()),
+            day: call.field_or("day", Autoscale::DAY, |arg| arg.millis()),
             recommend: call.field_or("mode", false, |arg| arg.choice(&[("act", false), ("recommend", true)])),
-            ..usual
         };
-        Outcome::Component(Component::Autoscale(Box::new(auto)))
+        Outcome::Component(Component::Auto(Box::new(auto)))
     },
 };
+
+fn written(arg: &Arg<'_, '_>) -> Option<String> {
+    match arg.value().get_type() {
+        "int" | "float" | "string" => Some(arg.value().to_str()),
+        _ => arg.mismatch("a number, or an amount like \"500m\" or \"1GiB\"", None),
+    }
+}
+
+fn auto(arg: &Arg<'_, '_>, wanted: &str) -> Option<Auto> {
+    arg.component(&format!("{wanted}, or made by auto()"), |component| match component {
+        Component::Auto(auto) => Some(*auto),
+        _ => None,
+    })
+}
+
+/// Reads `auto()` as a number of replicas.
+pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
+    let auto = auto(arg, "a whole number")?;
+    let number = |name: &str, text: &str| {
+        let number = text.parse().ok().filter(|number| (1..=Service::MAX_REPLICAS).contains(number));
+        let refusal = format!("{name} of auto() must be a number of replicas from 1 to {}", Service::MAX_REPLICAS);
+        number.or_else(|| arg.refuse(refusal, None))
+    };
+    if auto.start.is_some() {
+        return arg.refuse("start of auto() is for cpu and memory", "replicas begin at min".to_owned());
+    }
+    let Some(max) = &auto.max else {
+        return arg.refuse("auto() needs the most replicas", "write auto(max = 10)".to_owned());
+    };
+    let usual = Autoscale::new(number("min", auto.min.as_deref().unwrap_or("1"))?, number("max", max)?);
+    Some(Autoscale {
+        target: auto.target.unwrap_or(usual.target),
+        hold: auto.hold.unwrap_or(usual.hold),
+        learn: auto.learn.unwrap_or(usual.learn),
+        day: auto.day,
+        recommend: auto.recommend,
+        ..usual
+    })
+}
+
+/// Reads `auto()` as an amount of a resource. Returns the amount to begin with, its bounds, and the length of a day. Defaults give way to
+/// what is written.
+pub(super) fn amount<T>(arg: &Arg<'_, '_>, [least, usual, most]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
+where
+    T: FromStr<Err: Display> + Ord + Copy,
+{
+    let auto = auto(arg, "an amount")?;
+    if auto.target.is_some() || auto.hold.is_some() || auto.learn.is_some() {
+        return arg.refuse("target, hold and learn of auto() are for replicas", "leave them out here".to_owned());
+    }
+    let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
+        Ok(amount) => Some(amount),
+        Err(error) => arg.refuse(format!("{name} of auto(): {error}"), None),
+    };
+    let written = [read("min", &auto.min)?, read("start", &auto.start)?, read("max", &auto.max)?];
+    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(least, T::min));
+    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(most, T::max));
+    let bounds = Bounds { min, max, recommend: auto.recommend };
+    Some((written[1].unwrap_or_else(|| bounds.clamp(usual)), bounds, auto.day))
+}
 
 fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
     let target = RefCell::new(LoadTarget::default());

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_spec::{Amount, Balance, Policy, SoftReserve};
+use icefield_spec::{Amount, Balance, Policy, RiskPolicy, SoftReserve};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -31,6 +31,12 @@ pub(crate) static PLACEMENT: Function = Function {
                 "Resources whose reserve on nodes may be used by replicas, with the cost of each core, GiB or piece \
                  of it, from 0 to 10000.",
             ),
+            optional(
+                "risks",
+                "\"avoid\"",
+                "None",
+                "For nodes that show signs of failing: \"report\" them, or also \"avoid\" them with traffic and replicas.",
+            ),
         ],
         example: "placement(transient = [\"disk\"], soft_reserve = {\"memory\": 3})",
     },
@@ -40,6 +46,8 @@ pub(crate) static PLACEMENT: Function = Function {
             transient: BTreeSet::from_iter(transient),
             balance: call.field_or("balance", Vec::new(), |arg| arg.items(balance)),
             soft_reserve: call.field_or("soft_reserve", Vec::new(), soft_reserve),
+            risks: call
+                .field("risks", |arg| arg.choice(&[("report", RiskPolicy::Report), ("avoid", RiskPolicy::Avoid)])),
         };
         call.session.declarations.borrow_mut().set_policy(call, policy);
         Outcome::Nothing

@@ -128,10 +128,7 @@ pub(crate) static SERVICE: Function = Function {
 /// Reads the number of replicas. Reports a number that is given for a daemon, which has none.
 fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
     let given = call.field("replicas", |arg| match arg.is_component() {
-        true => arg.component("a whole number, or made by auto()", |component| match component {
-            Component::Autoscale(auto) => Some((auto.min, Some(*auto))),
-            _ => None,
-        }),
+        true => super::auto::replicas(arg).map(|auto| (auto.min, Some(auto))),
         false => Some((arg.whole(0, i64::from(Service::MAX_REPLICAS))?, None)),
     });
     if !daemon {

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{
-    Bytes, Cpu, Health, Name, NamedVolume, Port, ProcessSettings, RestartPolicy, Run, Stop, SystemUser, Unit,
+    Autosize, Bytes, Cpu, Health, Name, NamedVolume, Port, ProcessSettings, RestartPolicy, Run, Stop, SystemUser, Unit,
 };
 
+use super::auto;
 use super::file::files;
 use super::port::port;
 use super::process::process;
@@ -32,10 +33,18 @@ pub(super) const PROCESS: ParameterDoc = optional(
     "None",
     "The groups, limits and other surroundings of the program, made by process().",
 );
-pub(super) const CPU: ParameterDoc =
-    optional("cpu", "\"500m\"", "\"100m\"", "CPU reserved for each replica or run: cores, or \"500m\".");
-pub(super) const MEMORY: ParameterDoc =
-    optional("memory", "\"256MiB\"", "\"64MiB\"", "Memory reserved for each replica or run; also its limit.");
+pub(super) const CPU: ParameterDoc = optional(
+    "cpu",
+    "\"500m\"",
+    "\"100m\"",
+    "CPU reserved for each replica or run: cores, \"500m\", or for a service auto().",
+);
+pub(super) const MEMORY: ParameterDoc = optional(
+    "memory",
+    "\"256MiB\"",
+    "\"64MiB\"",
+    "Memory reserved for each replica or run; also its limit. For a service also auto().",
+);
 pub(super) const RESOURCES: ParameterDoc =
     optional("resources", "{\"gpu\": 1}", "{}", "Other resources of nodes that each replica or run needs.");
 pub(super) const VOLUMES: ParameterDoc = optional(
@@ -84,11 +93,11 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
     // A harmless command replaces a missing or invalid one, so that the other arguments can be checked.
     let nothing = Run::Exec { command: vec!["true".into()] };
     let run = call.field_or("run", nothing, run);
-    let cpu = call.field_or("cpu", Cpu::from_millis(100), |arg| arg.cpu());
-    let memory = call.field_or("memory", Bytes::new(64 << 20), |arg| arg.bytes());
+    let (cpu, memory, autosize) = size(call);
     let (texts, secret_env) = call.field_or("env", SecretEntries::default(), secret_entries);
     let Volumes { volumes, named } = call.field_or("volumes", Volumes::default(), volumes);
     let unit = Unit {
+        autosize,
         user: call.field("user", user),
         process: call.field_or("process", ProcessSettings::default(), process),
         resources: call.field_or("resources", BTreeMap::new(), resources),
@@ -107,6 +116,20 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
         ..Unit::new(run, cpu, memory)
     };
     (unit, named)
+}
+
+/// Reads the CPU and the memory, each of which is an amount or `auto()`.
+fn size(call: &mut Call<'_, '_>) -> (Cpu, Bytes, Option<Autosize>) {
+    let mut days = Vec::new();
+    let (cpu, of_cpu) = call.field_or("cpu", (Cpu::from_millis(100), None), |arg| match arg.is_component() {
+        true => auto::amount(arg, auto::CPU).inspect(|auto| days.push(auto.2)).map(|auto| (auto.0, Some(auto.1))),
+        false => Some((arg.cpu()?, None)),
+    });
+    let (memory, of_memory) = call.field_or("memory", (Bytes::new(64 << 20), None), |arg| match arg.is_component() {
+        true => auto::amount(arg, auto::MEMORY).inspect(|auto| days.push(auto.2)).map(|auto| (auto.0, Some(auto.1))),
+        false => Some((arg.bytes()?, None)),
+    });
+    (cpu, memory, days.into_iter().min().map(|day| Autosize { cpu: of_cpu, memory: of_memory, day }))
 }
 
 fn run(arg: &Arg<'_, '_>) -> Option<Run> {

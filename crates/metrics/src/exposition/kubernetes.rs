@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use icefield_api::{NodeState, NodeStatus, ReplicaState, ReplicaStatus, ServiceStatus, Status};
-use icefield_spec::{Name, Service, Spec};
+use icefield_spec::{Name, Service, Size, Spec};
 
 use super::{Exposition, Family, image_of, pod_name};
 use crate::namespace_of;
@@ -22,6 +22,10 @@ struct Pod<'a> {
 impl Pod<'_> {
     fn add(&self, family: &mut Family<'_>, more: &[(&str, &str)], value: impl Into<f64>) -> fmt::Result {
         family.add_pod((&self.service.name, self.replica.index), more, value)
+    }
+
+    fn size(&self) -> Size {
+        self.service.size.as_ref().map_or(self.declared.unit.size(), |size| size.asked)
     }
 
     const fn phase(&self) -> &'static str {
@@ -122,8 +126,8 @@ fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
     let mut family =
         out.gauge("kube_pod_container_resource_requests", "The cores and the bytes that a replica reserves.")?;
     for pod in pods {
-        pod.add(&mut family, &[("resource", "cpu")], pod.declared.unit.cpu.millis() as f64 / 1e3)?;
-        pod.add(&mut family, &[("resource", "memory")], pod.declared.unit.memory.get() as f64)?;
+        pod.add(&mut family, &[("resource", "cpu")], pod.size().cpu.millis() as f64 / 1e3)?;
+        pod.add(&mut family, &[("resource", "memory")], pod.size().memory.get() as f64)?;
     }
     let mut family = out.gauge(
         "kube_pod_container_resource_limits",
@@ -131,7 +135,7 @@ fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
     )?;
     for pod in pods {
         pod.node.map_or(Ok(()), |node| pod.add(&mut family, &[("resource", "cpu")], node.cpu.millis() as f64 / 1e3))?;
-        pod.add(&mut family, &[("resource", "memory")], pod.declared.unit.memory.get() as f64)?;
+        pod.add(&mut family, &[("resource", "memory")], pod.size().memory.get() as f64)?;
     }
     Ok(())
 }

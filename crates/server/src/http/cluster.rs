@@ -34,9 +34,14 @@ pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Enco
     };
     // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
     let turn = Arc::clone(&app.status_turn).lock_owned().await;
-    let status = app.look(Arc::clone(&read.state), look).await?.ok_or_else(Failure::not_leader)?;
+    let mut status = app.look(Arc::clone(&read.state), look).await?.ok_or_else(Failure::not_leader)?;
     blocking(move || {
         let _turn = turn;
+        for service in &mut status.services {
+            let declared = read.state.spec.as_ref().and_then(|spec| spec.services.get(&service.name));
+            service.size =
+                declared.and_then(|declared| app.monitoring.sizing(&read.state, &service.name, &declared.unit));
+        }
         read.answer(status).encode()
     })
     .await

@@ -47,6 +47,9 @@ pub(crate) async fn sample(
     let mut placed: Vec<_> = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).collect();
     placed.sort();
     let has_path = sample.path.is_some();
+    if let Some(hardware) = sample.hardware {
+        app.monitoring.risks().report(&node, hardware, app.clock.now());
+    }
     app.monitoring.recorder().add(&node, &placed, sample);
     let scrape = placed
         .iter()

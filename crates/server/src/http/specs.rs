@@ -11,7 +11,7 @@ use icefield_api::{
 use icefield_cluster::access::check_overreach;
 use icefield_cluster::state::{AUTOSCALED, ExpectedState, GATEWAYS, MOVABLE, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA};
+use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA, SIZES_SCHEMA};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
 use super::app::{App, outdated, settle};
@@ -70,7 +70,11 @@ pub(crate) async fn plan(
     let spec = whole_spec(&app, &state, &request, Some(&sender.author))?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec)?;
-    let (_, report) = report(&state, spec, &namespaces, request.part())?;
+    let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
+    let own = spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == request.part());
+    let sizes =
+        own.filter_map(|(name, service)| Some((name.clone(), app.monitoring.sizing(&state, name, &service.unit)?)));
+    report.sizes = sizes.filter(|(_, size)| size.is_notable()).collect();
     Ok(Json(report))
 }
 
@@ -222,6 +226,7 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
         let message = format!("a server is silent, or runs an earlier version that cannot read the service {name}");
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
+    check_adaptive(app, spec).await?;
     let is_measured = |service: &icefield_spec::Service| service.metrics.is_some() || !service.objectives.is_empty();
     if spec.push.is_some() || spec.telemetry.is_some() || spec.services.values().any(is_measured) {
         super::declarations::check_side_by_side(app).await?;
@@ -239,6 +244,22 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
     Ok(())
+}
+
+/// Refuses sizes by `auto()` and risks of nodes, unless all servers and agents know them.
+async fn check_adaptive(app: &App, spec: &Spec) -> Result<(), Failure> {
+    if spec.policy.risks.is_none() && spec.services.values().all(|service| service.unit.autosize.is_none()) {
+        return Ok(());
+    }
+    let older = match app.group.state().await.node_before(SIZES_SCHEMA) {
+        Some(node) => format!("the agent of {node}"),
+        None if app.all_know(AUTOSCALED).await => return Ok(()),
+        None => "a server is silent, or".to_owned(),
+    };
+    let message = format!(
+        "{older} runs an earlier version, which knows no sizes by auto() and no risks of nodes; upgrade it first"
+    );
+    Err(Failure::new(ErrorCode::Conflict, message))
 }
 
 /// Refuses priorities above the maximum of their namespaces, unless they are in force already.

@@ -12,6 +12,8 @@ mod outside;
 mod own_metrics;
 mod prometheus;
 mod record;
+mod risks;
+mod sizes;
 mod store;
 mod traces;
 
@@ -47,6 +49,9 @@ pub(crate) struct Monitoring {
     recorder: Mutex<Recorder>,
     /// The services whose number of replicas this leader chooses.
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
+    /// The use of the services' replicas, as this leader has last read it from the history.
+    uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUse>>,
+    risks: Mutex<risks::RiskWatch>,
     latest: Mutex<Arc<Latest>>,
 }
 
@@ -67,6 +72,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Monitoring {
+    /// Locks the watch for signs that nodes are about to fail.
+    pub(crate) fn risks(&self) -> MutexGuard<'_, risks::RiskWatch> {
+        lock(&self.risks)
+    }
+
     /// Creates it for the server with the folder `data`. `authorities` are those for servers outside the cluster.
     pub(crate) fn new(data: &Path, authorities: &Path) -> Self {
         Self {
@@ -77,6 +87,8 @@ impl Monitoring {
             scrapes: Arc::new(Semaphore::new(4)),
             recorder: Mutex::default(),
             autoscalers: Mutex::default(),
+            uses: Mutex::default(),
+            risks: Mutex::default(),
             latest: Mutex::default(),
         }
     }
@@ -105,10 +117,12 @@ pub(crate) async fn run(app: Arc<App>) {
                 _ = leader.wait_for(|leader| *leader != term) => {}
                 () = record::run(&app) => {}
                 () = autoscale::learn(&app) => {}
+                () = sizes::learn(&app) => {}
                 () = export::run(&app) => {}
             }
             (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
             lock(&app.monitoring.autoscalers).clear();
+            (*app.monitoring.risks(), *lock(&app.monitoring.uses)) = Default::default();
         }
     };
     tokio::join!(lead, copy::run(&app));

@@ -11,7 +11,7 @@ use icefield_raft::blocking;
 use icefield_spec::{ServiceName, Spec, Telemetry};
 
 use super::alerts::Alerts;
-use super::{Latest, autoscale, lock, now};
+use super::{Latest, autoscale, lock, now, sizes};
 use crate::http::App;
 
 /// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
@@ -51,12 +51,15 @@ async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<u
     // A leader that is cut off hears of no node, and must not record that as an outage.
     let state = app.state().await.ok()?;
     let spec = Arc::clone(state.spec.as_ref()?);
-    let status = app.status(state).await.ok()?;
+    let status = app.status(Arc::clone(&state)).await.ok()?;
+    let late = app.leading.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let (declared, before, own) = (Arc::clone(&spec), app.monitoring.latest(), Arc::clone(app));
     let (mut frame, requests, decided) = blocking(move || {
         let frame = recorder.close(time, &declared, &status);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
-        let decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
+        let mut decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
+        decided.sizes = sizes::near_limits(&state, &frame);
+        decided.risks = own.monitoring.risks().step(&state, &status.nodes, &late, time.0);
         (frame, requests, decided)
     })
     .await

@@ -25,8 +25,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let unit = unit.or_else(|| state.jobs.get(&replica.service)?.units.get(revision));
         let unit = &unit.ok_or_else(|| format!("{replica} has a revision that is not known"))?.unit;
         let (cpu, memory) = used.entry(node).or_default();
-        *cpu += unit.cpu.millis();
-        *memory += unit.memory.get();
+        let size = state.size_of(replica).unwrap_or(unit.size());
+        *cpu += size.cpu.millis();
+        *memory += size.memory.get();
         if *cpu > fleet.machine.cpu.millis() || *memory > fleet.machine.memory.get() {
             return Err(format!("{node} has more on it than it can bear, {replica} among it"));
         }

@@ -1,5 +1,7 @@
+use std::fmt::Display;
+
 use super::Check;
-use crate::{Autoscale, LoadTarget, Millis, Name, Service};
+use crate::{Autoscale, Bounds, LoadTarget, Millis, Name, Service, Unit};
 
 /// The most own metrics in a target.
 const MAX_METRICS: usize = 4;
@@ -28,10 +30,40 @@ impl Check<'_> {
         if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(hold) {
             self.report(&at, format!("hold is {hold}, and must be from 1s to 1h"));
         }
-        if !(Millis::new(10_000)..=Autoscale::DAY).contains(day) || day.get() % 1_000 != 0 {
-            self.report(&at, format!("day is {day}, and must be whole seconds from 10s to 24h"));
-        }
+        self.day(&at, *day);
         self.load_target(&at, target, service);
+    }
+
+    /// Checks the settings by which the cluster chooses the size of replicas.
+    pub(super) fn autosize(&mut self, path: &str, unit: &Unit) {
+        let Some(auto) = &unit.autosize else { return };
+        let (cpu, memory) = (format!("{path}.cpu"), format!("{path}.memory"));
+        self.day(if auto.cpu.is_some() { &cpu } else { &memory }, auto.day);
+        self.bounds(&cpu, auto.cpu, unit.cpu);
+        self.bounds(&memory, auto.memory, unit.memory);
+        if let Some(bounds) = auto.memory.filter(|bounds| bounds.min < unit.memory) {
+            self.tiny_memory(&memory, bounds.min, "no program can run in that");
+        }
+        if unit.run.is_proxy() {
+            self.report(path, "a proxy has a fixed size");
+        }
+    }
+
+    fn bounds<T: Ord + Copy + Default + Display>(&mut self, at: &str, bounds: Option<Bounds<T>>, start: T) {
+        let Some(Bounds { min, max, .. }) = bounds else { return };
+        if min == T::default() {
+            self.report(at, "min is 0, and must be more");
+        } else if max < min {
+            self.report(at, format!("max is {max}, and must be at least min ({min})"));
+        } else if !(min..=max).contains(&start) {
+            self.report(at, format!("start is {start}, and must be from min ({min}) to max ({max})"));
+        }
+    }
+
+    fn day(&mut self, at: &str, day: Millis) {
+        if !(Millis::new(10_000)..=Autoscale::DAY).contains(&day) || !day.get().is_multiple_of(1_000) {
+            self.report(at, format!("day is {day}, and must be whole seconds from 10s to 24h"));
+        }
     }
 
     fn load_target(&mut self, at: &str, target: &LoadTarget, service: &Service) {
@@ -45,6 +77,10 @@ impl Check<'_> {
         }
         if cpu.is_some() && service.unit.cpu.millis() == 0 {
             self.report(at, "the target for cpu is a share of the service's cpu, which is 0");
+        }
+        if cpu.is_some() && service.unit.auto_cpu().is_some() {
+            self.report(at, "the target for cpu is a share of the service's cpu, which auto() changes as well").help =
+                Some("give it a fixed cpu, or another target, such as \"requests\"".into());
         }
         if latency.is_some_and(|latency| latency.get() == 0) {
             self.report(at, "no request is answered within 0ms");

@@ -21,6 +21,10 @@ impl<'a> Check<'a> {
         }
         self.unit(&path, &job.unit);
         self.job_unit(&path, &job.unit);
+        if let Some(auto) = &job.unit.autosize {
+            let resource = if auto.cpu.is_some() { "cpu" } else { "memory" };
+            self.report(format!("{path}.{resource}"), "auto() is for services; a job has a fixed size");
+        }
         self.rules(&path, &service);
         self.affinity(&path, name, &job.rules);
         self.job_limits(&path, job);

@@ -19,6 +19,10 @@ const VM_MEMORY: Bytes = Bytes::new(64 << 20);
 /// The longest addition to a kernel's command line, in bytes. The whole line has at most 2,048.
 const LONGEST_CMDLINE: usize = 1_500;
 
+fn least_memory(unit: &Unit) -> Bytes {
+    unit.auto_memory().map_or(unit.memory, |bounds| bounds.min)
+}
+
 impl Check<'_> {
     pub(super) fn container(&mut self, path: &str, unit: &Unit, container: &Container) {
         let at = format!("{path}.run");
@@ -37,7 +41,7 @@ impl Check<'_> {
         self.container_mounts(&at, unit, container);
         match &container.vm {
             Some(vm) => self.container_in_vm(path, unit, container, vm),
-            None if unit.memory < CONTAINER_MEMORY => {
+            None if least_memory(unit) < CONTAINER_MEMORY => {
                 self.report(format!("{path}.memory"), format!("no container starts in less than {CONTAINER_MEMORY}"));
             }
             None => {}
@@ -213,7 +217,7 @@ impl Check<'_> {
             self.report(format!("{path}.user"), message).help =
                 Some("leave it out, and say it in the machine's modules or in container()".into());
         }
-        if unit.memory < VM_MEMORY {
+        if least_memory(unit) < VM_MEMORY {
             self.report(format!("{path}.memory"), format!("Linux does not boot in less than {VM_MEMORY}"));
         }
         if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MOST_VCPUS).contains(&vcpus)) {

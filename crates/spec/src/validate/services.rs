@@ -33,6 +33,7 @@ impl<'a> Check<'a> {
         self.update(&path, service);
         self.monitoring(&path, service);
         self.autoscale(&path, service);
+        self.autosize(&path, &service.unit);
         self.gateway(&path, name, service);
         self.mesh_service(&path, name, service);
     }

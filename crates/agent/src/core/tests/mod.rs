@@ -65,6 +65,7 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
                 folder: None,
                 restart: 0,
                 uses: BTreeMap::new(),
+                size: None,
             },
         );
     }

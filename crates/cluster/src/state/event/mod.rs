@@ -160,7 +160,7 @@ impl From<&EventRecord> for Event {
 impl EventDetails {
     fn kind(&self) -> EventKind {
         match self {
-            Self::Spec(SpecEvent::Autoscaled(_)) => EventKind::Scale,
+            Self::Spec(SpecEvent::Autoscaled(_) | SpecEvent::Resized(_)) => EventKind::Scale,
             Self::Spec(_) => EventKind::Apply,
             Self::Rollout { .. } => EventKind::Rollout,
             Self::System { event, .. } => event.kind(),

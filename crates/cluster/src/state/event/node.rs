@@ -17,6 +17,11 @@ pub enum NodeEvent {
     },
     /// The agent registered with another capacity, other drivers or another URL.
     Changed,
+    /// The node's risk of failing has changed.
+    AtRisk {
+        /// The new risk; `None` if it has none any more.
+        risk: Option<icefield_api::Risk>,
+    },
     /// The agent was restarted.
     AgentRestarted,
     /// The node's lease expired, or its agent ended for good.
@@ -48,6 +53,8 @@ impl NodeEvent {
             Self::Rejoined => "joined again".into(),
             Self::Moved { address } => format!("has the address {address} now"),
             Self::Changed => "registered again, with other facts than before".into(),
+            Self::AtRisk { risk: Some(risk) } => risk.to_string(),
+            Self::AtRisk { risk: None } => "no longer counts as being at risk".into(),
             Self::AgentRestarted => "its agent was restarted".into(),
             Self::Lost { reason } => format!("lost{}", because(reason)),
             Self::Returned { reason } => format!("returned{}", because(reason)),

@@ -2,7 +2,7 @@ use icefield_spec::{Revision, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use crate::count::count;
-use crate::state::ReplicaChange;
+use crate::state::{ReplicaChange, SizeChange};
 
 /// A change of the spec in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,8 @@ pub enum SpecEvent {
     },
     /// The cluster has chosen another number of replicas.
     Autoscaled(ReplicaChange),
+    /// The cluster has chosen another size for the replicas.
+    Resized(SizeChange),
     /// The cluster chooses the number of replicas again.
     Unpinned {
         /// The service.
@@ -51,6 +53,7 @@ impl SpecEvent {
             Self::Scaled { service, .. }
             | Self::Unscaled { service, .. }
             | Self::Unpinned { service }
+            | Self::Resized(SizeChange { service, .. })
             | Self::Autoscaled(ReplicaChange { service, .. }) => format!("service {service}"),
         }
     }
@@ -67,6 +70,11 @@ impl SpecEvent {
             }
             Self::Autoscaled(ReplicaChange { from, to, reason, .. }) => {
                 format!("scaled from {from} to {}: {reason}", count((*to).into(), "replica"))
+            }
+            Self::Resized(SizeChange { from, to, reason, .. }) => {
+                let cpu = (from.cpu != to.cpu).then(|| format!("cpu {} → {}", from.cpu, to.cpu));
+                let memory = (from.memory != to.memory).then(|| format!("memory {} → {}", from.memory, to.memory));
+                format!("{}: {reason}", cpu.into_iter().chain(memory).collect::<Vec<_>>().join(", "))
             }
             Self::Unpinned { .. } => "its number of replicas is left to auto() again".into(),
             Self::Unscaled { replicas, .. } => {

@@ -1,9 +1,11 @@
 //! Commands for machines that boot from a pool's image: their seeds, and virtual ones on this computer.
 
+mod autoscale;
 mod console;
 mod create;
 mod join;
 mod manage;
+mod reservation;
 mod seed;
 mod serve;
 mod site;
@@ -45,6 +47,7 @@ enum MachineCommand {
         name: Name,
     },
     Destroy(manage::DestroyArgs),
+    Autoscale(autoscale::AutoscaleArgs),
     Seed(seed::SeedArgs),
     Serve(serve::ServeSeedsArgs),
     Join(join::JoinArgs),
@@ -64,6 +67,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::Stop { name } => manage::stop(&name),
         MachineCommand::Start { name } => manage::start(&name),
         MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
+        MachineCommand::Autoscale(arguments) => autoscale::run(cluster, &arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),
         MachineCommand::Join(arguments) => join::run(arguments),

@@ -6,17 +6,18 @@ mod autoscaler;
 mod load;
 mod view;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use icefield_api::{EventKind, Status};
+use icefield_api::{EventKind, Risk, Status};
 use icefield_cluster::Command;
-use icefield_cluster::state::ReplicaChange;
+use icefield_cluster::state::{ReplicaChange, SizeChange};
 use icefield_metrics::history::Interval;
 use icefield_metrics::recorder::{Frame, Subject};
 use icefield_sizing::Lessons;
-use icefield_spec::{ServiceName, Spec};
+use icefield_spec::{Name, ServiceName, Spec};
 
 pub(super) use self::autoscaler::Autoscaler;
 use self::load::PastLoads;
@@ -32,6 +33,8 @@ const NOTES: usize = 20;
 pub(super) struct Decided {
     changes: Vec<ReplicaChange>,
     notes: Vec<(EventKind, String, String)>,
+    pub(super) sizes: Vec<SizeChange>,
+    pub(super) risks: BTreeMap<Name, Option<Risk>>,
 }
 
 /// Decides for all services with `auto()`, by the frame of the step that has just ended.
@@ -62,11 +65,16 @@ pub(super) fn decide(
 impl Decided {
     /// Proposes the changes and the events. A change that is lost is decided again after the next step.
     pub(super) async fn propose(self, app: &App) {
-        let (Self { changes, notes }, at) = (self, app.clock.now());
-        let changes = (!changes.is_empty()).then_some(Command::Autoscale { at, changes });
-        for command in changes.into_iter().chain((!notes.is_empty()).then_some(Command::Note { at, notes })) {
+        let (Self { changes, notes, sizes, risks }, at) = (self, app.clock.now());
+        let commands = [
+            (!changes.is_empty()).then_some(Command::Autoscale { at, changes }),
+            (!sizes.is_empty()).then_some(Command::Resize { at, changes: sizes }),
+            (!risks.is_empty()).then_some(Command::Risks { at, changes: risks }),
+            (!notes.is_empty()).then_some(Command::Note { at, notes }),
+        ];
+        for command in commands.into_iter().flatten() {
             if let Err(error) = app.group.propose(command).await {
-                tracing::debug!(%error, "a change of numbers of replicas was not agreed on");
+                tracing::debug!(%error, "a decision by measurements was not agreed on");
             }
         }
     }

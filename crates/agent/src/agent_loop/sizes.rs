@@ -1,0 +1,91 @@
+//! The part of the agent's loop that changes the sizes of running replicas, and reports those that need more memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::Heartbeat;
+use icefield_cgroup::Groups;
+use icefield_plan::ReplicaId;
+use icefield_spec::{Bytes, Size};
+
+use super::AgentLoop;
+use crate::core::Moment;
+use crate::data::record::{self, Durability};
+use crate::replica::Run;
+use crate::shim::RunOrder;
+
+/// The time for which a kill is reported. It outlasts a change of the leader.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
+/// The pause after a size could not be changed.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// The state of changes of sizes.
+#[derive(Debug, Default)]
+pub(super) struct Sizes {
+    /// The replicas that were killed for want of memory, each with its limit and the time.
+    killed: BTreeMap<ReplicaId, (Bytes, Moment)>,
+    /// The time of the next look at the sizes of all runs.
+    due: Option<Moment>,
+}
+
+impl Sizes {
+    /// Notes that a process of `run` was killed for want of memory.
+    pub(super) fn note_kill(&mut self, id: &ReplicaId, run: &Run, now: Moment) {
+        if run.order.size.is_some() {
+            self.killed.insert(id.clone(), (run.order.memory, now));
+        }
+    }
+
+    /// Returns the recent kills.
+    pub(super) fn killed(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
+        self.killed.retain(|_, (_, at)| now < *at + REPORTED_FOR);
+        self.killed.iter().take(Heartbeat::KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
+    }
+
+    /// Asks for a look at the sizes of all runs.
+    pub(super) const fn schedule(&mut self, at: Moment) {
+        self.due = Some(at);
+    }
+
+    /// Returns the time of the next look.
+    pub(super) const fn next(&self) -> Option<Moment> {
+        self.due
+    }
+}
+
+impl AgentLoop {
+    /// Gives running replicas their planned sizes, if that is due.
+    pub(super) fn update_sizes(&mut self) {
+        let now = self.now();
+        let (Some(_), Some(plan)) = (self.sizes.due.take_if(|due| *due <= now), self.generation.plan()) else { return };
+        for (id, run) in self.runs.iter_mut().filter(|(_, run)| run.process.is_some()) {
+            // A replica that needs a new process for its size has a new incarnation.
+            let planned = plan.replicas.get(id).filter(|planned| run.order.incarnation.is_of(plan, planned));
+            let Some((from, to)) = run.order.size.zip(planned.and_then(|planned| planned.size)) else { continue };
+            if from == to {
+                continue;
+            }
+            match resize(run, &self.launcher.groups, from, to) {
+                Ok(()) => tracing::info!(replica = %id, "resized to {to}"),
+                Err(error) => {
+                    tracing::warn!(replica = %id, %error, "cannot be resized to {to} now");
+                    self.sizes.schedule(now + RETRY);
+                }
+            }
+        }
+    }
+}
+
+/// Changes the limits of a run, and then its record. An agent that ends in between leaves the next one to do both again.
+fn resize(run: &mut Run, groups: &Groups, from: Size, to: Size) -> std::io::Result<()> {
+    let mut order = RunOrder { memory: to.memory, size: Some(to), ..RunOrder::clone(&run.order) };
+    let overhead = order.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
+    groups.resize(&order.groups, to.cpu, Bytes::new(to.memory.get().saturating_add(overhead)))?;
+    if let Some(units) = &mut order.units {
+        units.resize(from, to)?;
+    }
+    record::write(&run.home.run(), &order, Durability::ThisBoot).map_err(std::io::Error::other)?;
+    run.order = Arc::new(order);
+    Ok(())
+}

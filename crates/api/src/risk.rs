@@ -1,0 +1,84 @@
+//! The risk that a node fails soon.
+
+use std::fmt;
+
+use icefield_spec::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The risk of a node that shows signs of failing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Risk {
+    /// The level.
+    pub level: RiskLevel,
+    /// The sign that counted most when it reached that level.
+    pub sign: FailureSign,
+}
+
+/// A level of risk. Nodes are avoided only under `placement(risks = "avoid")`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RiskLevel {
+    /// The node gets less traffic, and new replicas prefer other nodes.
+    Raised,
+    /// Its replicas leave as well.
+    High,
+}
+
+/// An observation that often comes before a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailureSign {
+    /// The kernel has counted errors of the memory.
+    MemoryErrors,
+    /// The kernel has counted errors of a file system.
+    DiskErrors,
+    /// Heartbeats came late.
+    LateHeartbeats,
+    /// The agent or the machine was restarted.
+    Restarts,
+    /// The clock is far from those of the other nodes.
+    BadClock,
+    /// The node was declared lost.
+    Lost,
+    /// Another node with the same label `rack` was declared lost.
+    LossInRack,
+    /// Another node with the same label `zone` was declared lost.
+    LossInZone,
+}
+
+/// The state of a machine's hardware.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Hardware {
+    /// The errors of the memory since the boot, corrected ones included.
+    pub memory_errors: u64,
+    /// The errors of file systems.
+    pub disk_errors: u64,
+    /// The time by its clock.
+    pub clock: Timestamp,
+}
+
+impl fmt::Display for RiskLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Raised => "raised",
+            Self::High => "high",
+        })
+    }
+}
+
+impl fmt::Display for Risk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sign = match self.sign {
+            FailureSign::MemoryErrors => "errors of its memory",
+            FailureSign::DiskErrors => "errors of a disk",
+            FailureSign::LateHeartbeats => "late heartbeats",
+            FailureSign::Restarts => "restarts",
+            FailureSign::BadClock => "a wrong clock",
+            FailureSign::Lost => "it was lost lately",
+            FailureSign::LossInRack => "losses in its rack",
+            FailureSign::LossInZone => "losses in its zone",
+        };
+        write!(f, "{} risk of failing: {sign}", self.level)
+    }
+}

@@ -1,0 +1,57 @@
+//! The avoidance of nodes that show signs of failing.
+
+use icefield_api::RiskLevel;
+use icefield_placement::{Change, ChangeKind};
+use icefield_spec::{Millis, Name, Prefer, Timestamp};
+
+use super::drain::DrainMoves;
+use super::incremental_planner::IncrementalPlanner;
+use crate::observe::Observations;
+use crate::state::{EventDetails, EventRecord, PlacementEvent};
+use crate::{Command, State};
+
+/// The label under which the placement engine knows the risk of a node.
+pub(super) const LABEL: &str = "risk-of-failing";
+/// The most replicas that leave in one step.
+const AT_ONCE: usize = 4;
+/// The least time between two steps.
+const PAUSE: Millis = Millis::new(5_000);
+
+/// Returns the preferences that make a risk a cost of every replica. Spreading still outweighs them.
+pub(super) fn costs() -> [Prefer; 2] {
+    [(RiskLevel::Raised, -30), (RiskLevel::High, -100)].map(|(level, weight)| Prefer {
+        label: LABEL.into(),
+        value: level.to_string(),
+        weight,
+    })
+}
+
+/// Returns the command that takes the next replicas off nodes with a high risk, by the rules of a rollout.
+///
+/// Replicas go only to nodes without a risk. Singletons stay, because a move interrupts them for certain.
+pub(super) fn due(
+    state: &State,
+    seen: &Observations,
+    planner: &mut IncrementalPlanner,
+    moves: &mut DrainMoves,
+    now: Timestamp,
+) -> Option<Command> {
+    let has_replicas = |node: &Name| state.placed.on_node(node.as_str()).next().is_some();
+    let is_left = |node: &&Name| state.avoided(node) == Some(RiskLevel::High) && has_replicas(node);
+    let nodes: Vec<&Name> = state.risks.keys().filter(is_left).collect();
+    let has_left = |event: &EventRecord| matches!(&event.details, EventDetails::Placement { event: PlacementEvent::Moved { from, .. }, .. } if state.risks.contains_key(from));
+    let mut recent = state.events.iter().rev().take_while(|event| event.at <= now && now - event.at < PAUSE);
+    if nodes.is_empty() || recent.any(has_left) {
+        return None;
+    }
+    let with_reason = |change: Change| {
+        let ChangeKind::Move { from, to } = &change.kind else { return None };
+        let risk = state.risks.get(from).filter(|risk| risk.level == RiskLevel::High)?;
+        let reason = format!("{from} has a {risk}");
+        (state.avoided(&to.node).is_none() && !state.is_singleton(&change.replica))
+            .then_some(Change { reason, ..change })
+    };
+    let from = (state.basis, seen.health().suspects.clone());
+    moves.update(from, || planner.without(state, &nodes).into_iter().filter_map(with_reason).collect());
+    moves.step(state, seen, planner, AT_ONCE, now)
+}

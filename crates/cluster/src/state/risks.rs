@@ -1,0 +1,38 @@
+//! The nodes that show signs of failing.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{Risk, RiskLevel};
+use icefield_spec::{Name, RiskPolicy, Timestamp};
+
+use super::event::{EventBatch, EventDetails, NodeEvent};
+use super::{Effect, State};
+
+impl State {
+    /// Returns the treatment of nodes that show signs of failing; `None` if they are not looked for.
+    pub fn risk_policy(&self) -> Option<RiskPolicy> {
+        self.spec.as_ref()?.policy.risks
+    }
+
+    /// Returns the level of a node's risk, if it has one and is to be avoided for it.
+    pub(crate) fn avoided(&self, node: &Name) -> Option<RiskLevel> {
+        self.risks.get(node).filter(|_| self.risk_policy() == Some(RiskPolicy::Avoid)).map(|risk| risk.level)
+    }
+
+    /// Records the risks of nodes; `None` ends one.
+    pub(super) fn set_risks(&mut self, at: Timestamp, changes: BTreeMap<Name, Option<Risk>>) -> Effect {
+        let (mut events, mut effect) = (EventBatch::new(at), Effect::Nothing);
+        for (node, risk) in changes {
+            let before = match risk.filter(|_| self.nodes.contains_key(&node)) {
+                Some(risk) => self.risks.insert(node.clone(), risk),
+                None => self.risks.remove(&node),
+            };
+            if before.as_ref() != self.risks.get(&node) {
+                events.add(EventDetails::Node { node, event: NodeEvent::AtRisk { risk } });
+                effect = if self.risk_policy() == Some(RiskPolicy::Avoid) { Effect::Basis } else { Effect::Noted };
+            }
+        }
+        self.log_all(events);
+        effect
+    }
+}

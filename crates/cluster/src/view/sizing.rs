@@ -1,0 +1,21 @@
+use icefield_api::Sizing;
+use icefield_spec::{Millis, ServiceName, Unit};
+
+use crate::State;
+
+/// Returns the size that replicas of a service with `unit` ask for. The caller adds their use, which is not in the state.
+pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
+    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
+    let known =
+        declared.zip(state.services.get(service)).filter(|(declared, record)| record.keeps_size(&declared.unit, unit));
+    let present = known.map(|(declared, record)| record.wanted_size(&declared.unit));
+    Sizing {
+        asked: unit.nearest_size(present.unwrap_or(unit.size())),
+        max_cpu: unit.auto_cpu().map(|bounds| bounds.max),
+        max_memory: unit.auto_memory().map(|bounds| bounds.max),
+        used: None,
+        proposed: None,
+        measured: Millis::default(),
+        waiting: u32::try_from(state.waiting_for_size(service).count()).unwrap_or(u32::MAX),
+    }
+}

@@ -1,0 +1,141 @@
+//! Sizes that the cluster chooses.
+
+use icefield_api::SizeReason;
+use icefield_cluster::state::SizeChange;
+use icefield_cluster::{Applied, Command};
+use icefield_spec::{Autoscale, Autosize, Bounds, Bytes, Cpu, Quota, Service, Size};
+use proptest::prelude::*;
+
+use crate::declare::{name, service, spec, store};
+use crate::world::World;
+
+fn size(millis: u64, mebibytes: u64) -> Size {
+    Size { cpu: Cpu::from_millis(millis), memory: Bytes::new(mebibytes << 20) }
+}
+
+fn auto(mut service: Service) -> Service {
+    let (min, max) = (size(10, 16), size(4_000, 8_192));
+    let cpu = Some(Bounds { min: min.cpu, max: max.cpu, recommend: false });
+    let memory = Some(Bounds { min: min.memory, max: max.memory, recommend: false });
+    service.unit.autosize = Some(Autosize { cpu, memory, day: Autoscale::DAY });
+    service
+}
+
+fn want(world: &mut World, service: &str, to: Size) -> Applied {
+    let from = world.state.services[service].wanted_size(&world.state.spec.as_ref().unwrap().services[service].unit);
+    let changes = vec![SizeChange { service: name(service), from, to, reason: SizeReason::Use(to) }];
+    world.propose(Command::Resize { at: world.time(), changes })
+}
+
+/// Returns the sizes of the replicas of "web" in the plans of their nodes, sorted.
+fn sizes(world: &World) -> Vec<Size> {
+    let plans = world.state.nodes.keys().filter_map(|node| world.state.node_plan(node));
+    let replicas = plans.flat_map(|generation| generation.plan.replicas).filter(|(id, _)| id.service.as_str() == "web");
+    let mut sizes: Vec<Size> = replicas.filter_map(|(_, replica)| replica.size).collect();
+    sizes.sort();
+    sizes
+}
+
+#[test]
+fn replicas_grow_in_place_as_far_as_there_is_room() {
+    let mut world = World::settled(&spec(1, &[("web", auto(service("v1", 3)))]));
+    world.count_anew();
+    want(&mut world, "web", size(1_700, 128));
+    world.run(3_000);
+    assert_eq!(sizes(&world), [size(500, 128), size(1_700, 128), size(1_700, 128)]);
+    assert_eq!(world.status().services[0].size.as_ref().unwrap().waiting, 1);
+    want(&mut world, "web", size(1_000, 32));
+    world.run(3_000);
+    assert_eq!((sizes(&world), world.fewest), (vec![size(1_000, 32); 3], 3));
+    assert!(matches!(want(&mut world, "web", size(4_001, 32)), Applied::Unchanged(_)));
+}
+
+#[test]
+fn a_replica_leaves_a_full_node_for_cpu_only_if_that_is_busy_and_never_its_neighbours() {
+    let services = [("web", auto(service("v1", 1))), ("other", service("v1", 6))];
+    let mut world = World::new(2);
+    world.apply(&spec(1, &services));
+    world.until(10_000, World::is_settled);
+    world.apply(&spec(2, &services));
+    want(&mut world, "web", size(2_000, 64));
+    world.run(5_000);
+    assert_eq!((sizes(&world), world.node_of("web/0")), (vec![size(500, 64)], Some(name("n1"))));
+    world.seen.busy.insert(name("n1"));
+    world.until(5_000, |world| sizes(world) == [size(2_000, 64)]);
+    assert_eq!((world.node_of("web/0"), world.state.placed.on_node("n1").count()), (Some(name("n2")), 6));
+}
+
+#[test]
+fn growth_ends_at_the_quota() {
+    let mut declared = spec(2, &[("web", Service { namespace: Some(name("shop")), ..auto(service("v1", 2)) })]);
+    declared.namespaces.insert(name("shop"), Quota { memory: Some(Bytes::new(200 << 20)), ..Quota::default() });
+    let mut world = World::settled(&declared);
+    want(&mut world, "web", size(500, 128));
+    world.run(3_000);
+    assert_eq!(sizes(&world), [size(500, 64), size(500, 128)]);
+}
+
+#[test]
+fn a_kill_doubles_the_memory_once_and_only_its_own_node_is_believed() {
+    let mut world = World::settled(&spec(2, &[("web", auto(service("v1", 1)))]));
+    let own = world.node_of("web/0").unwrap();
+    let mut report = |is_own: bool, mebibytes: u64| {
+        let agent = world.agents.iter_mut().find(|(node, _)| (**node == own) == is_own).unwrap().1;
+        agent.killed = vec![("web/0".parse().unwrap(), Bytes::new(mebibytes << 20))];
+        world.run(3_000);
+        sizes(&world)[0].memory.get() >> 20
+    };
+    assert_eq!([report(false, 64), report(true, 4_000), report(true, 64)], [64, 64, 128]);
+}
+
+#[test]
+fn containers_restart_for_other_memory_one_after_the_other() {
+    let mut web = auto(service("v1", 4));
+    web.unit.run = serde_json::from_str(r#"{"kind": "container", "image": "a", "command": ["serve", "v1"]}"#).unwrap();
+    let mut world = World::settled(&spec(2, &[("web", web)]));
+    world.count_anew();
+    want(&mut world, "web", size(900, 64));
+    world.run(1_000);
+    assert_eq!((sizes(&world), world.fewest), (vec![size(900, 64); 4], 4));
+    want(&mut world, "web", size(900, 128));
+    world.until(30_000, |world| sizes(world) == [size(900, 128); 4] && world.is_settled());
+    assert_eq!(world.fewest, 3);
+}
+
+#[test]
+fn a_service_begins_with_the_size_that_it_has_and_keeps_its_own_through_rollouts() {
+    let mut fixed = service("v1", 2);
+    fixed.unit.memory = size(0, 999).memory;
+    let mut world = World::settled(&spec(2, &[("web", fixed)]));
+    world.apply(&spec(2, &[("web", auto(service("v1", 2)))]));
+    world.until(20_000, World::is_settled);
+    assert_eq!(sizes(&world), [size(500, 999); 2]);
+    want(&mut world, "web", size(700, 50));
+    world.apply(&spec(2, &[("web", auto(service("v2", 3)))]));
+    world.until(20_000, World::is_settled);
+    assert_eq!(sizes(&world), [size(700, 50); 3]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn whatever_is_wanted_no_replica_loses_its_place_and_moves_come_to_an_end(
+        wishes in prop::collection::vec((0..3_usize, 10..4_000_u64, 16..8_192_u64, 0..3_000_u64), 1..12),
+    ) {
+        let services = [("web", auto(service("v1", 4))), ("api", auto(service("v1", 3))), ("db", auto(store("v1", 2)))];
+        let mut world = World::settled(&spec(3, &services));
+        world.seen.busy = world.agents.keys().cloned().collect();
+        for (service, millis, mebibytes, pause) in wishes {
+            want(&mut world, services[service].0, size(millis, mebibytes));
+            world.run(pause);
+            let status = world.status();
+            prop_assert!(status.nodes.iter().all(|node| node.cpu_used <= node.cpu && node.memory_used <= node.memory));
+            prop_assert_eq!(world.state.placed.placement().iter().count(), 9);
+        }
+        world.run(30_000);
+        let basis = world.state.basis;
+        world.run(10_000);
+        prop_assert!(world.is_settled() && world.state.basis == basis);
+    }
+}

@@ -1,0 +1,131 @@
+//! The number of machines that a pool needs for the replicas that are there or expected.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::{Forecast, ForecastUse, Hindrance, NodeState, NodeStatus, Status};
+use icefield_cluster::reconcile::place_offline;
+use icefield_spec::{Millis, Name, Spec, Timestamp};
+
+/// Returns the most replicas that a service needs from `now` until a machine, which takes `lead`, and a replica on it have started.
+pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Millis) -> u32 {
+    if forecast.autoscale.recommend || forecast.hindrance == Some(Hindrance::Pinned) {
+        return forecast.replicas;
+    }
+    // Replicas without room were taken back, but are still needed.
+    let unmet = forecast.need.filter(|need| *need > forecast.replicas as f32 * 1.1).map(|need| need.ceil() as u32);
+    let planned = forecast
+        .changes
+        .iter()
+        .filter(|(at, _)| forecast.forecasts != ForecastUse::Distrusted && *at <= now + lead + forecast.start)
+        .map(|(_, replicas)| *replicas);
+    planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
+}
+
+/// Reduces `spec` to the nodes that take replicas now, and gives its services the sizes that they ask for.
+pub(super) fn as_it_is(spec: &mut Spec, status: &Status) {
+    let usable = status.nodes.iter().filter(|node| is_usable(node.state));
+    let usable: BTreeSet<&Name> = usable.map(|node| &node.name).collect();
+    let mut counts: BTreeMap<Name, u32> = BTreeMap::new();
+    for pool in spec.fleet().filter(|node| usable.contains(&node.name)).filter_map(|node| node.pool) {
+        *counts.entry(pool.clone()).or_default() += 1;
+    }
+    spec.nodes.retain(|name, _| usable.contains(name));
+    spec.pools.iter_mut().for_each(|(name, pool)| pool.count = counts.get(name).copied().unwrap_or(0));
+    for own in &status.services {
+        if let Some((service, size)) = spec.services.get_mut(&own.name).zip(own.size.as_ref()) {
+            (service.unit.cpu, service.unit.memory) = (size.asked.cpu, size.asked.memory);
+        }
+    }
+}
+
+/// True if a node in this state counts as a machine of its pool. One that is briefly silent must not be replaced.
+pub(super) const fn is_usable(state: NodeState) -> bool {
+    matches!(state, NodeState::Ready | NodeState::Suspect)
+}
+
+/// Returns the fewest machines of `pool`, from `least` to `most`, on which as many replicas fit as on the most. So a replica that no
+/// further machine would help starts none.
+pub(super) fn needed_machines(spec: &Spec, pool: &Name, (mut least, mut most): (u32, u32)) -> u32 {
+    let unplaced = |count: u32| {
+        let mut spec = spec.clone();
+        spec.pools.entry(pool.clone()).and_modify(|pool| pool.count = count);
+        place_offline(&spec.resolve()).0.unplaced.len()
+    };
+    let unavoidable = unplaced(most);
+    while least < most {
+        let middle = least.midpoint(most);
+        (least, most) = if unplaced(middle) <= unavoidable { (least, middle) } else { (middle + 1, most) };
+    }
+    most
+}
+
+/// True if a replica is on no node although it would fit on an empty machine of `pool`.
+pub(super) fn lacks_room(spec: &Spec, status: &Status, pool: &Name) -> bool {
+    let waiting =
+        status.services.iter().filter(|service| service.replicas.iter().any(|replica| replica.node.is_none()));
+    let waiting: BTreeSet<_> = waiting.map(|service| &service.name).collect();
+    let mut alone = spec.clone();
+    as_it_is(&mut alone, status);
+    alone.services.retain(|name, service| waiting.contains(name) && !service.daemon && !service.unit.is_tied());
+    alone.services.values_mut().for_each(|service| service.replicas = 1);
+    (alone.nodes, alone.jobs) = Default::default();
+    alone.pools.retain(|name, _| name == pool);
+    needed_machines(&alone, pool, (0, 1)) == 1
+}
+
+/// True if one of `nodes` is usable, and runs nothing but daemons.
+pub(super) fn any_is_empty(nodes: &[&NodeStatus], status: &Status) -> bool {
+    let replicas = status.services.iter().filter(|service| !service.daemon).flat_map(|service| &service.replicas);
+    let used: BTreeSet<&Name> = replicas.filter_map(|replica| replica.node.as_ref()).collect();
+    nodes.iter().any(|node| is_usable(node.state) && !used.contains(&node.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::SCHEMA;
+    use icefield_spec::{Autoscale, Bytes, Cpu, Machine, Pool, Run, Service, Unit};
+
+    use super::*;
+
+    #[test]
+    fn a_pool_grows_for_what_it_can_help_within_its_bounds() {
+        let (pool, memory): (Name, _) = ("web".parse().unwrap(), Bytes::new(1 << 20));
+        let mut spec = Spec::empty(pool.clone());
+        spec.pools.insert(
+            pool.clone(),
+            Pool { count: 1, machine: Machine::new(Cpu::from_millis(1_000), Bytes::new(1 << 30)) },
+        );
+        for (name, replicas, millis) in [("small", 7, 400), ("huge", 1, 9_000)] {
+            let unit = Unit::new(Run::Exec { command: vec![name.into()] }, Cpu::from_millis(millis), memory);
+            spec.services.insert(name.parse().unwrap(), Service::new(replicas, unit));
+        }
+        assert_eq!([(0, 50), (6, 50), (1, 2)].map(|bounds| needed_machines(&spec, &pool, bounds)), [4, 6, 2]);
+    }
+
+    #[test]
+    fn room_is_reserved_as_far_ahead_as_a_machine_and_a_replica_take_to_start() {
+        let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
+        let forecast = Forecast {
+            schema: SCHEMA,
+            service: "web".parse().unwrap(),
+            autoscale: Autoscale::new(1, 20),
+            replicas: 3,
+            proposed: None,
+            need: Some(3.2),
+            hindrance: None,
+            hold: Autoscale::HOLD,
+            follows_trend: false,
+            start: Millis::new(10_000),
+            forecasts: ForecastUse::Used,
+            judged: 0,
+            too_high: 0,
+            past: Vec::new(),
+            expected: Vec::new(),
+            changes: vec![(at(50), 2), (at(100), 8), (at(200), 12)],
+        };
+        let expected = |forecast: &Forecast, lead: u64| expected_replicas(forecast, at(0), Millis::new(lead * 1_000));
+        assert_eq!([60, 90, 300].map(|lead| expected(&forecast, lead)), [3, 8, 12]);
+        assert_eq!(expected(&Forecast { need: Some(1e9), ..forecast.clone() }, 0), 20);
+        assert_eq!(expected(&Forecast { hindrance: Some(Hindrance::Pinned), ..forecast }, 300), 3);
+    }
+}

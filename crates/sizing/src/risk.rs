@@ -1,0 +1,188 @@
+//! The risk that a node fails soon, from the signs that it and its neighbours show.
+//!
+//! Each kind of sign has a score from 0 to 1, which rises when the sign is seen and fades with time. The scores of a node, its rack and
+//! its zone combine like independent probabilities. The numbers are chosen by hand, and not fitted to failures.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{FailureSign, Risk, RiskLevel};
+use icefield_spec::Name;
+
+/// The scores from which a node has a raised and a high risk.
+const RAISED: f32 = 0.25;
+const HIGH: f32 = 0.5;
+/// The share of such a score down to which a node keeps its level.
+const KEPT: f32 = 0.6;
+/// The seconds within which a sign of one node counts once.
+const ONCE_IN: u32 = 600;
+
+/// A node with the domains that it can fail with.
+#[derive(Debug, Clone, Copy)]
+pub struct Member<'a> {
+    /// Its name.
+    pub name: &'a Name,
+    /// Its rack.
+    pub rack: Option<&'a str>,
+    /// Its zone.
+    pub zone: Option<&'a str>,
+}
+
+impl<'a> Member<'a> {
+    fn domains(self) -> impl Iterator<Item = (FailureSign, &'a str)> {
+        let domains = [(FailureSign::LossInRack, self.rack), (FailureSign::LossInZone, self.zone)];
+        domains.into_iter().filter_map(|(sign, domain)| Some((sign, domain?)))
+    }
+}
+
+/// The scores of all nodes, racks and zones that have shown signs lately.
+#[derive(Debug, Clone, Default)]
+pub struct Risks {
+    nodes: BTreeMap<Name, BTreeMap<FailureSign, Score>>,
+    domains: BTreeMap<FailureSign, BTreeMap<String, Score>>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Score {
+    value: f32,
+    at: u32,
+}
+
+/// Returns the score of one sighting, the highest score, and the seconds in which a score halves. Only errors of the hardware and
+/// losses reach a high risk by themselves.
+const fn weight(sign: FailureSign) -> (f32, f32, f32) {
+    match sign {
+        FailureSign::MemoryErrors => (0.2, 0.7, 21_600.0),
+        FailureSign::DiskErrors => (0.3, 0.8, 21_600.0),
+        FailureSign::LateHeartbeats => (0.08, 0.4, 3_600.0),
+        FailureSign::Restarts => (0.08, 0.3, 3_600.0),
+        FailureSign::BadClock => (0.1, 0.3, 3_600.0),
+        FailureSign::Lost => (0.3, 0.7, 21_600.0),
+        FailureSign::LossInRack => (0.2, 0.6, 3_600.0),
+        FailureSign::LossInZone => (0.1, 0.3, 3_600.0),
+    }
+}
+
+impl Score {
+    fn at(self, sign: FailureSign, now: u32) -> f32 {
+        self.value * (-(now.abs_diff(self.at) as f32) / weight(sign).2).exp2()
+    }
+
+    fn raise(&mut self, sign: FailureSign, by: f32, now: u32) {
+        *self = Self { value: (self.at(sign, now) + by).min(weight(sign).1), at: now };
+    }
+}
+
+impl Risks {
+    /// Creates scores that give the nodes the `known` risks for a while, for a new leader.
+    pub fn resume(known: &BTreeMap<Name, Risk>, now: u32) -> Self {
+        let scores = |risk: &Risk| {
+            let value = if risk.level == RiskLevel::High { HIGH } else { RAISED };
+            BTreeMap::from([(risk.sign, Score { value, at: now })])
+        };
+        Self { nodes: known.iter().map(|(node, risk)| (node.clone(), scores(risk))).collect(), ..Self::default() }
+    }
+
+    /// Notes the `signs` that members of the `fleet` show now, each with the position of its node.
+    pub fn note(&mut self, fleet: &[Member<'_>], signs: &[(usize, FailureSign)], now: u32) {
+        let mut sizes: BTreeMap<(FailureSign, &str), f32> = BTreeMap::new();
+        if signs.iter().any(|(_, sign)| *sign == FailureSign::Lost) {
+            fleet
+                .iter()
+                .flat_map(|member| member.domains())
+                .for_each(|domain| *sizes.entry(domain).or_default() += 1.0);
+        }
+        for (member, sign) in signs.iter().filter_map(|(at, sign)| Some((fleet.get(*at)?, *sign))) {
+            let score = self.nodes.entry(member.name.clone()).or_default().entry(sign).or_default();
+            if score.value > 0.0 && now.abs_diff(score.at) < ONCE_IN {
+                continue;
+            }
+            score.raise(sign, weight(sign).0, now);
+            for (of_domain, domain) in member.domains().filter(|_| sign == FailureSign::Lost) {
+                // In a large domain, some node is always lost.
+                let by = weight(of_domain).0.min(4.0 / sizes.get(&(of_domain, domain)).unwrap_or(&1.0));
+                self.domains.entry(of_domain).or_default().entry(domain.into()).or_default().raise(of_domain, by, now);
+            }
+        }
+        let counts = |sign: FailureSign, score: &Score| score.at(sign, now) > 0.01;
+        self.nodes.values_mut().for_each(|scores| scores.retain(|sign, score| counts(*sign, score)));
+        self.nodes.retain(|_, scores| !scores.is_empty());
+        self.domains.iter_mut().for_each(|(sign, scores)| scores.retain(|_, score| counts(*sign, score)));
+    }
+
+    /// Returns the nodes with a risk; `known` are those so far.
+    ///
+    /// Whatever nodes report, at most a third of them has a risk, and at most a tenth a high one, each rounded up. A sign that all nodes
+    /// show leaves nowhere to go.
+    pub fn judge(&self, fleet: &[Member<'_>], known: &BTreeMap<Name, Risk>, now: u32) -> BTreeMap<Name, Risk> {
+        let level_of = |member: &Member<'_>| known.get(member.name).map(|risk| risk.level);
+        let mut scored: Vec<(f32, FailureSign, &Member<'_>)> = Vec::new();
+        for member in fleet {
+            let own = self.nodes.get(member.name).into_iter().flatten().map(|(sign, score)| (*sign, score));
+            let near =
+                member.domains().filter_map(|(sign, domain)| Some((sign, self.domains.get(&sign)?.get(domain)?)));
+            let scores = own.chain(near).map(|(sign, score)| (score.at(sign, now), sign));
+            let combined = scores.map(|(score, sign)| (score, score, sign)).reduce(|all, (score, _, sign)| {
+                let total = 1.0 - (1.0 - all.0) * (1.0 - score);
+                if score > all.1 { (total, score, sign) } else { (total, all.1, all.2) }
+            });
+            scored.extend(combined.map(|(total, _, strongest)| (total, strongest, member)));
+        }
+        // Nodes keep their places among those with a risk, unless another one is clearly worse.
+        let rank = |(score, _, member): &(f32, FailureSign, &Member<'_>)| {
+            score * level_of(member).map_or(1.0, |level| 1.2 + 0.2 * f32::from(level as u8))
+        };
+        scored.sort_by(|a, b| rank(b).total_cmp(&rank(a)));
+        let (mut risks, mut high) = (BTreeMap::new(), fleet.len().div_ceil(10));
+        for (score, sign, member) in scored {
+            let reaches = |level, from: f32| score >= if level_of(member) >= Some(level) { from * KEPT } else { from };
+            let level = if high > 0 && reaches(RiskLevel::High, HIGH) { RiskLevel::High } else { RiskLevel::Raised };
+            if reaches(RiskLevel::Raised, RAISED) && risks.len() < fleet.len().div_ceil(3) {
+                high -= usize::from(level == RiskLevel::High);
+                let same = known.get(member.name).filter(|risk| risk.level == level);
+                risks.insert(member.name.clone(), same.copied().unwrap_or(Risk { level, sign }));
+            }
+        }
+        risks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs 40 nodes in racks of four through `hours`. Returns the numbers of nodes with a raised and a high risk, each time they change.
+    fn levels(hours: u32, signs: impl Fn(u32) -> Vec<(usize, FailureSign)>) -> Vec<(usize, usize)> {
+        let names: Vec<(Name, String)> =
+            (0..40).map(|at| (format!("n{at}").parse().unwrap(), (at / 4).to_string())).collect();
+        let fleet: Vec<_> = names.iter().map(|(name, rack)| Member { name, rack: Some(rack), zone: None }).collect();
+        let (mut risks, mut known, mut levels) = (Risks::default(), BTreeMap::new(), Vec::new());
+        for minute in 0..hours * 60 {
+            risks.note(&fleet, &signs(minute), minute * 60);
+            known = risks.judge(&fleet, &known, minute * 60);
+            let high = known.values().filter(|risk| risk.level == RiskLevel::High).count();
+            levels.push((known.len() - high, high));
+        }
+        levels.dedup();
+        levels
+    }
+
+    #[test]
+    fn errors_that_go_on_raise_the_risk_and_it_fades_after_them() {
+        let errors =
+            |until| move |minute| if minute < until { vec![(3, FailureSign::MemoryErrors)] } else { Vec::new() };
+        assert_eq!(levels(24, errors(5)), [(0, 0)]);
+        assert_eq!(levels(24, errors(30)), [(0, 0), (1, 0), (0, 1), (1, 0), (0, 0)]);
+    }
+
+    #[test]
+    fn two_losses_are_a_risk_for_their_rack_alone() {
+        let losses = |minute| if minute < 2 { vec![(minute as usize, FailureSign::Lost)] } else { Vec::new() };
+        assert_eq!(levels(1, losses), [(1, 0), (2, 2)]);
+    }
+
+    #[test]
+    fn a_sign_of_all_nodes_marks_only_a_few_and_always_the_same() {
+        let all = |_| (0..40).map(|node| (node, FailureSign::DiskErrors)).collect();
+        assert_eq!(levels(5, all), [(14, 0), (10, 4)]);
+    }
+}

@@ -1,0 +1,210 @@
+//! The CPU and the memory that replicas need.
+//!
+//! CPU is a reservation and no limit, so replicas whose peaks do not coincide can share room. A replica gets its mean use, and of the
+//! peak that its node has beyond the means the part that it causes: in proportion to its covariance with the node's use (the Euler
+//! allocation of risk). Memory is a limit, so each replica gets its own peak.
+
+use icefield_spec::{Bytes, Cpu, Size};
+
+/// The quantile of a node's use that counts as its peak.
+const PEAK: f32 = 0.99;
+/// The share of the time in which full nodes are to have had enough CPU, by the margin.
+const COVERED: f32 = 0.995;
+/// The least and the largest margin for CPU, and the one without past days.
+const CPU_MARGINS: [f32; 3] = [1.05, 2.0, 1.3];
+/// The least and the largest margin for memory.
+const MEMORY_MARGINS: [f32; 2] = [1.2, 1.5];
+/// The number of parts of a day in which the last one counts as recent use.
+const RECENT_PARTS: usize = 24;
+/// The used share of its CPU from which a node is busy.
+const BUSY: f32 = 0.75;
+/// The least CPU of a replica, in cores.
+const LEAST_CPU: f32 = 0.01;
+/// The least memory of a replica. Its start is rarely measured, and needs some too.
+const LEAST_MEMORY: Bytes = Bytes::new(32 << 20);
+
+/// The cores that one replica of each service has used in the same even intervals of a day; NaN where nothing was measured.
+#[derive(Debug, Clone, Copy)]
+pub struct FleetDay<'a>(pub &'a [Vec<f32>]);
+
+impl FleetDay<'_> {
+    /// Returns the cores that a replica of each service needs without a margin; `None` for those without measurements. `nodes` lists the
+    /// service of each replica on each node.
+    pub fn shares(self, nodes: &[Vec<usize>]) -> Vec<Option<f32>> {
+        let means: Vec<Option<f32>> = self.0.iter().map(|values| mean(values)).collect();
+        let mut extras = vec![(0.0, 0.0); self.0.len()];
+        for node in nodes {
+            let deviations = |service: usize| {
+                let mean = means[service].unwrap_or(0.0);
+                self.0[service].iter().map(move |value| if value.is_nan() { 0.0 } else { value - mean })
+            };
+            let total = sum_up(node.iter().map(|service| deviations(*service)));
+            let covariance =
+                |service: &usize| deviations(*service).zip(&total).map(|(own, all)| own * all).sum::<f32>().max(0.0);
+            let weights: Vec<f32> = node.iter().map(covariance).collect();
+            let scale = quantile(total, PEAK).unwrap_or(0.0).max(0.0) / weights.iter().sum::<f32>().max(1e-12);
+            for (service, weight) in node.iter().zip(weights) {
+                extras[*service] = (extras[*service].0 + weight * scale, extras[*service].1 + 1.0);
+            }
+        }
+        let share = |(mean, (extra, replicas)): (Option<f32>, (f32, f32))| {
+            Some((mean? + extra / replicas.max(1.0)).max(LEAST_CPU))
+        };
+        means.into_iter().zip(extras).map(share).collect()
+    }
+
+    /// Returns the use of each node in each interval, as multiples of the `shares` of its replicas, which are those of an earlier day.
+    pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<f32> {
+        let of_node = |node: &Vec<usize>| {
+            let known = || node.iter().filter_map(|service| Some((&self.0[*service], shares[*service]?)));
+            let size: f32 = known().map(|(_, share)| share).sum();
+            let used = sum_up(known().map(|(values, _)| values.iter().map(|value| value.max(0.0))));
+            used.into_iter().map(move |used| used / size)
+        };
+        nodes.iter().flat_map(of_node).collect()
+    }
+
+    /// Returns the mean cores of a replica of each service in the last hour.
+    pub fn recent(self) -> Vec<f32> {
+        let of = |values: &Vec<f32>| mean(&values[values.len() - values.len().div_ceil(RECENT_PARTS)..]).unwrap_or(0.0);
+        self.0.iter().map(of).collect()
+    }
+}
+
+/// Returns the factor by which shares would have been enough on the following days, from their [`FleetDay::fullness`].
+pub fn cpu_margin(fullness: Vec<f32>) -> f32 {
+    let [least, most, usual] = CPU_MARGINS;
+    quantile(fullness, COVERED).map_or(usual, |margin| margin.clamp(least, most))
+}
+
+/// Returns the CPU to propose for a replica: its share with the margin, or more if it has `recent`ly used more.
+pub fn proposed_cpu(share: f32, margin: f32, recent: f32) -> Cpu {
+    Cpu::from_millis(rounded((share * margin).max(recent) * 1e3))
+}
+
+/// True if a node with this much CPU is busy when its replicas use `cores`.
+pub fn is_busy(cores: f32, capacity: Cpu) -> bool {
+    cores * 1e3 > capacity.millis() as f32 * BUSY
+}
+
+/// Returns the memory to propose for the peaks of days, oldest first, in bytes. The margin is the most by which a day has exceeded all
+/// days before it.
+pub fn proposed_memory(peaks: &[f32]) -> Option<Bytes> {
+    let [least, most] = MEMORY_MARGINS;
+    let with_margin = peaks.iter().filter(|peak| **peak > 0.0).map(|peak| (*peak, least));
+    let (peak, margin) =
+        with_margin.reduce(|(highest, margin), (peak, _)| (highest.max(peak), margin.max(peak / highest)))?;
+    Some(mebibytes(peak * margin.min(most)).max(LEAST_MEMORY))
+}
+
+/// Returns more memory for a replica that has `used` nine tenths of its `limit`. More than the limit is not believed.
+pub fn memory_near_limit(used: f32, limit: Bytes) -> Option<Bytes> {
+    let limit = limit.get() as f32;
+    (used > 0.9 * limit).then(|| mebibytes(used.min(limit) * MEMORY_MARGINS[1]))
+}
+
+/// Returns the size to change to. Small differences change nothing, and a size at most quadruples in one step.
+///
+/// `may_shrink` tells for the CPU and for the memory whether enough is known for less.
+pub fn next_size(present: Size, proposed: Size, may_shrink: [bool; 2]) -> Size {
+    let next = |present: u64, proposed: u64, may_shrink: bool| match proposed as f64 / present as f64 {
+        ratio if ratio > 1.15 => proposed.min(present.saturating_mul(4)),
+        ratio if ratio < 0.85 && may_shrink => proposed,
+        _ => present,
+    };
+    Size {
+        cpu: Cpu::from_millis(next(present.cpu.millis(), proposed.cpu.millis(), may_shrink[0])),
+        memory: Bytes::new(next(present.memory.get(), proposed.memory.get(), may_shrink[1])),
+    }
+}
+
+/// Rounds bytes up to mebibytes that are easy to read.
+pub fn mebibytes(bytes: f32) -> Bytes {
+    Bytes::new(rounded(bytes / 1_048_576.0).saturating_mul(1 << 20)).min(Bytes::MAX)
+}
+
+/// Rounds up to a whole number with at most three significant digits.
+fn rounded(amount: f32) -> u64 {
+    let amount = amount.clamp(0.0, 1e9).ceil() as u64;
+    amount.next_multiple_of(10_u64.pow(amount.max(100).ilog10() - 2))
+}
+
+/// Returns the mean of the values that were measured.
+pub fn mean(values: &[f32]) -> Option<f32> {
+    let (sum, count) = values
+        .iter()
+        .filter(|value| !value.is_nan())
+        .fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
+    (count > 0.0).then(|| sum / count)
+}
+
+fn quantile(mut values: Vec<f32>, share: f32) -> Option<f32> {
+    let at = (values.len().checked_sub(1)? as f32 * share).round() as usize;
+    let at = at.min(values.len() - 1);
+    Some(*values.select_nth_unstable_by(at, f32::total_cmp).1)
+}
+
+/// Adds up series, value by value.
+fn sum_up(series: impl Iterator<Item = impl ExactSizeIterator<Item = f32>>) -> Vec<f32> {
+    let mut total = Vec::new();
+    for values in series {
+        total.resize(total.len().max(values.len()), 0.0);
+        total.iter_mut().zip(values).for_each(|(total, value)| *total += value);
+    }
+    total
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a day with one core, and three in the hours from `from` on for six.
+    fn shift(from: usize) -> Vec<f32> {
+        (0..288).map(|at| if (from..from + 6).contains(&(at / 12)) { 3.0 } else { 1.0 }).collect()
+    }
+
+    #[test]
+    fn peaks_share_room_only_on_one_node_and_at_different_times() {
+        let day = [shift(0), shift(12), shift(0), vec![f32::NAN; 288]];
+        let shares = |nodes: &[Vec<usize>]| {
+            FleetDay(&day).shares(nodes).into_iter().map(|share| share.map(f32::round)).collect::<Vec<_>>()
+        };
+        assert_eq!(shares(&[vec![0, 1, 3], vec![2]]), [Some(2.0), Some(2.0), Some(3.0), None]);
+        assert_eq!(shares(&[vec![0, 2], vec![1]]), [Some(3.0), Some(3.0), Some(3.0), None]);
+    }
+
+    #[test]
+    fn the_margin_is_what_the_next_day_needed_within_bounds() {
+        let (nodes, first) = ([vec![0]], [shift(0)]);
+        let margin = |factor: f32| {
+            let next = [shift(3).iter().map(|cores| cores * factor).collect()];
+            cpu_margin(FleetDay(&next).fullness(&nodes, &FleetDay(&first).shares(&nodes)))
+        };
+        assert_eq!([0.1, 1.5, 1_000.0].map(margin), [1.05, 1.5, 2.0]);
+        assert_eq!(cpu_margin(FleetDay(&first).fullness(&nodes, &[None])), 1.3);
+    }
+
+    #[test]
+    fn memory_that_has_grown_from_day_to_day_gets_a_wider_margin() {
+        let proposed = |peaks: &[f32]| {
+            proposed_memory(&peaks.iter().map(|peak| peak * 1_048_576.0).collect::<Vec<_>>())
+                .map(|memory| memory.get() >> 20)
+        };
+        assert_eq!(proposed(&[999.0, f32::NAN, 900.0]), Some(1_200));
+        assert_eq!(proposed(&[800.0, 1_000.0]), Some(1_250));
+        assert_eq!(proposed(&[1.0, 1_000.0]), Some(1_500));
+        assert_eq!(proposed(&[f32::NAN, -5.0]), None);
+    }
+
+    #[test]
+    fn a_measurement_that_leaps_changes_a_size_by_a_bounded_step() {
+        let size = |cpu, memory| Size { cpu: Cpu::from_millis(cpu), memory: Bytes::new(memory) };
+        assert_eq!(next_size(size(100, 100), size(100_000, 110), [true; 2]), size(400, 100));
+        assert_eq!(next_size(size(100, 100), size(10, 10), [true, false]), size(10, 100));
+        let limit = Bytes::new(100 << 20);
+        assert_eq!(
+            [8e7, f32::INFINITY, f32::NAN].map(|used| memory_near_limit(used, limit)),
+            [None, Some(Bytes::new(150 << 20)), None]
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! Replicas whose CPU and memory follow their use.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Bytes, Cpu, Millis, Unit};
+
+/// The CPU and the memory of one replica.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Size {
+    /// The processor time.
+    pub cpu: Cpu,
+    /// The memory.
+    pub memory: Bytes,
+}
+
+/// The settings by which the cluster chooses the size of a service's replicas. The unit's own size is the one to begin with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Autosize {
+    /// The bounds for the CPU; absent if it is fixed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Bounds<Cpu>>,
+    /// The bounds for the memory; absent if it is fixed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Bounds<Bytes>>,
+    /// The time after which the use repeats itself.
+    pub day: Millis,
+}
+
+/// The amounts of one resource that the cluster may choose from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "{T}Bounds")]
+pub struct Bounds<T> {
+    /// The least amount.
+    pub min: T,
+    /// The largest amount.
+    pub max: T,
+    /// True if changes are only proposed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recommend: bool,
+}
+
+impl<T: Ord + Copy> Bounds<T> {
+    /// Returns the nearest amount that is allowed.
+    pub fn clamp(&self, amount: T) -> T {
+        amount.min(self.max).max(self.min)
+    }
+}
+
+impl Unit {
+    /// Returns the declared size.
+    pub const fn size(&self) -> Size {
+        Size { cpu: self.cpu, memory: self.memory }
+    }
+
+    /// Returns the bounds for the CPU, if the cluster changes it.
+    pub fn auto_cpu(&self) -> Option<Bounds<Cpu>> {
+        self.autosize?.cpu.filter(|bounds| !bounds.recommend)
+    }
+
+    /// Returns the bounds for the memory, if the cluster changes it.
+    pub fn auto_memory(&self) -> Option<Bounds<Bytes>> {
+        self.autosize?.memory.filter(|bounds| !bounds.recommend)
+    }
+
+    /// True if the cluster changes its CPU or its memory.
+    pub fn is_autosized(&self) -> bool {
+        self.auto_cpu().is_some() || self.auto_memory().is_some()
+    }
+
+    /// Returns the size nearest to `wanted` that a replica of this unit can have.
+    pub fn nearest_size(&self, wanted: Size) -> Size {
+        Size {
+            cpu: self.auto_cpu().map_or(self.cpu, |bounds| bounds.clamp(wanted.cpu)),
+            memory: self.auto_memory().map_or(self.memory, |bounds| bounds.clamp(wanted.memory)),
+        }
+    }
+
+    /// True if a replica needs a new process to change its size. Containers and virtual machines get their memory when they start,
+    /// and virtual machines their processors.
+    pub fn restarts_to_resize(&self, from: Size, to: Size) -> bool {
+        let cores = |size: Size| size.cpu.millis().div_ceil(1_000);
+        let has_other_processors = self.run.vm().is_some_and(|vm| vm.vcpus.is_none()) && cores(from) != cores(to);
+        self.run.is_sandboxed() && (from.memory != to.memory || has_other_processors)
+    }
+}
+
+impl fmt::Display for Size {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cpu {}, memory {}", self.cpu, self.memory)
+    }
+}
