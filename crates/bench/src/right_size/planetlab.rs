@@ -20,7 +20,7 @@ const DAY: usize = 288;
 const PASS: usize = 6;
 
 /// The cores of each machine during one day, by its name.
-type Machines = BTreeMap<String, Vec<f32>>;
+type MachinesDay = BTreeMap<String, Vec<f32>>;
 
 /// The results over a set of pairs of days.
 #[derive(Debug, Serialize)]
@@ -74,7 +74,7 @@ pub(super) fn measure(folder: &Path) -> Result<Vec<PairResults>, Failure> {
     Ok(results.collect())
 }
 
-fn read(folder: &Path) -> Result<Vec<Machines>, Failure> {
+fn read(folder: &Path) -> Result<Vec<MachinesDay>, Failure> {
     let mut paths: Vec<_> = fs::read_dir(folder)?.flatten().map(|entry| entry.path()).collect();
     paths.retain(|path| {
         path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("planetlab-"))
