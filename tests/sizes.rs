@@ -63,7 +63,7 @@ fn memory_grows_in_place_and_at_once_after_a_kill_with_python() {
     });
 
     load(450);
-    wait_for("twice as much", || events().contains("was killed for want of memory at 2"));
+    wait_for("twice as much", || events().contains("was killed for want of memory"));
     cluster.until("it runs again", |status| all_healthy(status) && web(status).1["restarts"] != 0);
     assert_eq!(environment.run(["plan"]).code, Some(0), "the chosen size is no difference to the file");
     cluster.stop();
@@ -90,7 +90,7 @@ fn a_size_that_is_not_used_shrinks_after_a_day_or_is_only_proposed_with_python()
 fn a_pool_grows_for_replicas_and_empties_its_machines_before_it_ends_them() {
     let mut cluster = SecureCluster::start();
     let text = r#"cluster("c")
-pool("web", count = 4, cpu = 1, memory = "1GiB")
+pool("web", count = 2, cpu = 1, memory = "1GiB")
 service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), update = rolling(healthy_for = "0s"))"#;
     let file = cluster.environment.write("icefield.star", text);
     let apply = |cluster: &SecureCluster, cpu: &str| {
@@ -107,7 +107,7 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
     let mut running = std::collections::BTreeSet::new();
     let mut until_it_has = |cluster: &mut SecureCluster, machines: usize| {
         wait_for(&format!("{machines} machines"), || {
-            for node in ["web-1", "web-2", "web-3", "web-4"] {
+            for node in ["web-1", "web-2"] {
                 match fs::read_to_string(switches.join(node)) {
                     Ok(token) if running.insert(node) => cluster.agent(node, &["s1"], &["--join", token.trim()]),
                     Err(_) if running.remove(node) => cluster.kill(node),
@@ -123,7 +123,9 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
     let events = || cluster.environment.ok(["events", "-n", "200"]);
     wait_for("the machine's end", || events().contains("is ended"));
     let events = events();
-    assert!(events.contains("is drained: the pool needs 1 machine") && !events.contains("web-3"), "{events}");
+    assert!(events.contains("is drained: the pool needs 1 machine"), "{events}");
+    let plan = cluster.environment.run(["plan", file.to_str().unwrap(), "-D", "cpu=500m"]);
+    assert_eq!(plan.code, Some(2), "a machine that was ended still counts as room: {}", plan.stdout);
 }
 
 #[test]

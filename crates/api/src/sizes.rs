@@ -23,6 +23,8 @@ pub struct Sizing {
     pub proposed: Option<Size>,
     /// The time for which the use was measured in the last day.
     pub measured: Millis,
+    /// True if it keeps its memory, because a replica was killed for want of it in the last seven days.
+    pub killed: bool,
     /// The number of replicas that do not have the size that is asked for yet.
     pub waiting: u32,
 }
@@ -55,7 +57,7 @@ impl fmt::Display for SizeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Use(Size { cpu, memory }) => {
-                write!(f, "a replica uses {cpu} of cpu on average, and up to {memory} of memory")
+                write!(f, "that fits the peaks of its use, with a margin (mean cpu {cpu}, memory up to {memory})")
             }
             Self::NearLimit(used) => write!(f, "a replica uses {used}, which is near its limit"),
             Self::Killed(limit) => write!(f, "a replica was killed for want of memory at {limit}"),

@@ -14,6 +14,8 @@ const COVERED: f32 = 0.995;
 const CPU_MARGINS: [f32; 3] = [1.05, 2.0, 1.3];
 /// The least and the largest margin for memory.
 const MEMORY_MARGINS: [f32; 2] = [1.2, 1.5];
+/// The margin for memory that is near its limit. The least margin must not be enough less to take it back.
+const NEAR_LIMIT_MARGIN: f32 = 1.375;
 /// The number of parts of a day in which the last one counts as recent use.
 const RECENT_PARTS: usize = 24;
 /// The used share of its CPU from which a node is busy.
@@ -100,21 +102,21 @@ pub fn proposed_memory(peaks: &[f32]) -> Option<Bytes> {
 /// Returns more memory for a replica that has `used` nine tenths of its `limit`. More than the limit is not believed.
 pub fn memory_near_limit(used: f32, limit: Bytes) -> Option<Bytes> {
     let limit = limit.get() as f32;
-    (used > 0.9 * limit).then(|| mebibytes(used.min(limit) * MEMORY_MARGINS[1]))
+    (used > 0.9 * limit).then(|| mebibytes(used.min(limit) * NEAR_LIMIT_MARGIN))
 }
 
 /// Returns the size to change to. Small differences change nothing, and a size at most quadruples in one step.
 ///
-/// `may_shrink` tells for the CPU and for the memory whether enough is known for less.
-pub fn next_size(present: Size, proposed: Size, may_shrink: [bool; 2]) -> Size {
-    let next = |present: u64, proposed: u64, may_shrink: bool| match proposed as f64 / present as f64 {
+/// `may_shrink` is true if enough is known for less.
+pub fn next_size(present: Size, proposed: Size, may_shrink: bool) -> Size {
+    let next = |present: u64, proposed: u64| match proposed as f64 / present as f64 {
         ratio if ratio > 1.15 => proposed.min(present.saturating_mul(4)),
         ratio if ratio < 0.85 && may_shrink => proposed,
         _ => present,
     };
     Size {
-        cpu: Cpu::from_millis(next(present.cpu.millis(), proposed.cpu.millis(), may_shrink[0])),
-        memory: Bytes::new(next(present.memory.get(), proposed.memory.get(), may_shrink[1])),
+        cpu: Cpu::from_millis(next(present.cpu.millis(), proposed.cpu.millis())),
+        memory: Bytes::new(next(present.memory.get(), proposed.memory.get())),
     }
 }
 
@@ -199,12 +201,13 @@ mod tests {
     #[test]
     fn a_measurement_that_leaps_changes_a_size_by_a_bounded_step() {
         let size = |cpu, memory| Size { cpu: Cpu::from_millis(cpu), memory: Bytes::new(memory) };
-        assert_eq!(next_size(size(100, 100), size(100_000, 110), [true; 2]), size(400, 100));
-        assert_eq!(next_size(size(100, 100), size(10, 10), [true, false]), size(10, 100));
+        assert_eq!(next_size(size(100, 100), size(100_000, 110), true), size(400, 100));
+        assert_eq!(next_size(size(100, 100), size(10, 90), true), size(10, 100));
+        assert_eq!(next_size(size(100, 100), size(10, 10), false), size(100, 100));
         let limit = Bytes::new(100 << 20);
         assert_eq!(
             [8e7, f32::INFINITY, f32::NAN].map(|used| memory_near_limit(used, limit)),
-            [None, Some(Bytes::new(150 << 20)), None]
+            [None, Some(Bytes::new(138 << 20)), None]
         );
     }
 }

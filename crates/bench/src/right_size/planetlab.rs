@@ -162,7 +162,7 @@ impl Pair {
             for (machine, wanted) in wanted.iter_mut().enumerate() {
                 let with = |cpu| Size { cpu, memory: Bytes::new(1) };
                 let proposed = size::proposed_cpu(shares[machine].unwrap_or(0.0), margin, recent[machine]);
-                *wanted = size::next_size(with(Cpu::from_millis(*wanted)), with(proposed), [true; 2]).cpu.millis();
+                *wanted = size::next_size(with(Cpu::from_millis(*wanted)), with(proposed), true).cpu.millis();
                 granted[machine] = granted[machine].min(*wanted);
             }
             let is_busy = |node: &Vec<usize>| {

@@ -21,8 +21,9 @@ pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet
 /// A node is believed only about its own replicas, and only about the limit that they have now.
 pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
     let change = |node: &Name, (replica, limit): &(ReplicaId, Bytes)| {
-        let unit = &state.spec.as_ref()?.services.get(&replica.service)?.unit;
-        let from = state.services.get(&replica.service)?.wanted_size(unit);
+        let record = state.services.get(&replica.service)?;
+        let unit = record.target_unit()?;
+        let from = record.wanted_size(unit);
         let is_true = state.placed.get(replica)?.node == *node && state.size_of(replica)?.memory == *limit;
         let to = unit.nearest_size(Size { memory: Bytes::new(limit.get().saturating_mul(2)), ..from });
         let (service, reason) = (replica.service.clone(), SizeReason::Killed(*limit));

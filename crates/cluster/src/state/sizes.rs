@@ -4,6 +4,7 @@
 //! restart, if it has to. So a new size never takes a replica off its node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use icefield_api::{SizeReason, StateVersion};
 use icefield_placement::ReplicaId;
@@ -63,6 +64,11 @@ impl ServiceRecord {
         unit.nearest_size(sizes.map_or(unit.size(), |sizes| *sizes.granted.get(&index).unwrap_or(&sizes.usual)))
     }
 
+    /// Returns the unit whose bounds count for the wanted size. After a rollback, that is not the declared one.
+    pub fn target_unit(&self) -> Option<&Arc<Unit>> {
+        self.units.get(&self.target).map(|planned| &planned.unit)
+    }
+
     /// Returns the size that replicas with `unit` are to get.
     pub fn wanted_size(&self, unit: &Unit) -> Size {
         unit.nearest_size(self.sizes.as_ref().map_or(unit.size(), |sizes| sizes.wanted))
@@ -113,11 +119,9 @@ impl State {
     pub(super) fn resize(&mut self, at: Timestamp, changes: Vec<SizeChange>) -> Effect {
         let (mut events, mut effect) = (EventBatch::new(at), Effect::Nothing);
         for change in changes {
-            let Some(unit) = self.spec.as_ref().and_then(|spec| Some(&spec.services.get(&change.service)?.unit)) else {
-                continue;
-            };
             if let Some(record) = self.services.get_mut(&change.service)
-                && record.wanted_size(unit) == change.from
+                && let Some(unit) = record.target_unit().cloned()
+                && record.wanted_size(&unit) == change.from
                 && unit.nearest_size(change.to) == change.to
                 && change.to != change.from
             {

@@ -24,9 +24,22 @@ const SILENT: [&str; 10] =
 pub(super) fn fields(old: &impl Serialize, new: &impl Serialize) -> Vec<FieldChange> {
     let mut found = Vec::new();
     if let (Ok(old), Ok(new)) = (serde_json::to_value(old), serde_json::to_value(new)) {
-        walk(&mut found, "", Some(&old), Some(&new));
+        walk(&mut found, "", Some(&with_auto(old)), Some(&with_auto(new)));
     }
     found
+}
+
+/// Writes the sizes of a service that the cluster chooses as they are in its file. The bare amount is only the one to begin with.
+fn with_auto(mut declared: Value) -> Value {
+    let Some(unit) = declared.get_mut("unit").and_then(Value::as_object_mut) else { return declared };
+    let auto = unit.remove("autosize").unwrap_or_default();
+    for resource in ["cpu", "memory"] {
+        let (Some(bounds), Some(start)) = (auto.get(resource), unit.get_mut(resource)) else { continue };
+        let mode = if bounds.get("recommend").is_some() { ", recommend" } else { "" };
+        let [min, max, day, first] = [&bounds["min"], &bounds["max"], &auto["day"], &*start].map(text);
+        *start = format!("auto({min} to {max}, start {first}, day {day}{mode})").into();
+    }
+    declared
 }
 
 fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Option<&Value>) {

@@ -11,7 +11,7 @@ use crate::reconcile::{UnjoinedNodes, place_offline, solve};
 
 /// Returns what applying `spec` changes, as of when all its rollouts are done.
 ///
-/// Nodes that are declared and have not joined are used only if a replica fits nowhere without them.
+/// Nodes that are declared and have not joined, or were removed, are used only if a replica fits nowhere without them.
 pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let mut next = state.clone();
     let same = state.spec.as_deref() == Some(&**spec);
@@ -22,7 +22,9 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
         record.rollout.end(RolloutState::Done, Timestamp::EPOCH);
     }
     let mut solution = solve(&next, UnjoinedNodes::Absent);
-    if !solution.unplaced.is_empty() && spec.fleet().any(|node| !next.nodes.contains_key(&node.name)) {
+    if !solution.unplaced.is_empty()
+        && spec.fleet().any(|node| next.nodes.get(&node.name).is_none_or(|record| record.removed))
+    {
         solution = solve(&next, UnjoinedNodes::Expected);
     }
     let mut placement = next.placed.placement().clone();

@@ -6,14 +6,20 @@ use crate::State;
 /// Returns the size that replicas of a service with `unit` ask for. The caller adds their use, which is not in the state.
 pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
-    let known =
-        declared.zip(state.services.get(service)).filter(|(declared, record)| record.keeps_size(&declared.unit, unit));
-    let present = known.map(|(declared, record)| record.wanted_size(&declared.unit));
+    let record = state.services.get(service);
+    // After a rollback, replicas have another unit than the declared one.
+    let target = record
+        .and_then(|record| record.target_unit())
+        .filter(|_| declared.is_some_and(|declared| declared.unit == *unit));
+    let unit = target.map_or(unit, |target| &**target);
+    let known = declared.zip(record).filter(|(declared, record)| record.keeps_size(&declared.unit, unit));
+    let present = known.map(|(declared, record)| record.wanted_size(target.map_or(&declared.unit, |target| target)));
     Sizing {
         asked: unit.nearest_size(present.unwrap_or(unit.size())),
         max_cpu: unit.auto_cpu().map(|bounds| bounds.max),
         max_memory: unit.auto_memory().map(|bounds| bounds.max),
         used: None,
+        killed: false,
         proposed: None,
         measured: Millis::default(),
         waiting: u32::try_from(state.waiting_for_size(service).count()).unwrap_or(u32::MAX),

@@ -116,6 +116,19 @@ fn a_service_begins_with_the_size_that_it_has_and_keeps_its_own_through_rollouts
     assert_eq!(sizes(&world), [size(700, 50); 3]);
 }
 
+#[test]
+fn a_rollback_brings_the_bounds_of_its_revision_back() {
+    let mut world = World::settled(&spec(2, &[("web", auto(service("v1", 2)))]));
+    let mut capped = auto(service("crash", 2));
+    capped.unit.autosize.as_mut().and_then(|auto| auto.memory.as_mut()).unwrap().max = size(0, 64).memory;
+    world.apply(&spec(2, &[("web", capped)]));
+    world.until(60_000, World::is_rolled_back);
+    let own = world.node_of("web/0").unwrap();
+    world.agents.get_mut(&own).unwrap().killed = vec![("web/0".parse().unwrap(), size(0, 64).memory)];
+    world.until(5_000, |world| sizes(world) == [size(500, 128); 2]);
+    assert_eq!(world.status().services[0].size.as_ref().unwrap().asked, size(500, 128));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 

@@ -38,6 +38,7 @@ fn note(size: &Sizing) -> String {
         }),
         (size.max_cpu == Some(size.asked.cpu)).then(|| "cpu is at its max".to_owned()),
         (size.max_memory == Some(size.asked.memory)).then(|| "memory is at its max".to_owned()),
+        size.killed.then(|| "killed for want of memory lately".to_owned()),
         Some(if size.used.is_some() {
             format!("measured for {}", size.measured)
         } else {

@@ -91,9 +91,15 @@ impl RiskWatch {
         let fleet: Vec<Member<'_>> = nodes.iter().map(|node| member(node)).collect();
         let risks = self.risks.get_or_insert_with(|| Risks::resume(&state.risks, now));
         risks.note(&fleet, &signs, now);
-        // Nodes that are gone must not use up the places of those that can still be left.
-        let present = nodes.iter().filter(|node| node.state != NodeState::Lost);
-        risks.judge(&present.map(|node| member(node)).collect::<Vec<_>>(), &state.risks, now)
+        // A lost node must have its risk when it returns, and must not use up the places of those that can still be left.
+        let (lost, present): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == NodeState::Lost);
+        let mut judged = risks.judge(
+            &present.into_iter().map(|node: &&NodeStatus| member(node)).collect::<Vec<_>>(),
+            &state.risks,
+            now,
+        );
+        judged.extend(lost.into_iter().flat_map(|node| risks.judge(&[member(node)], &state.risks, now)));
+        judged
     }
 }
 

@@ -34,6 +34,7 @@ pub(super) struct MeasuredUse {
     proposed: Size,
     /// The seconds that were measured in the last day.
     measured: u32,
+    was_killed: bool,
 }
 
 /// The past of one service.
@@ -54,9 +55,20 @@ fn shows_memory(unit: &Unit) -> bool {
     unit.run.vm().is_none()
 }
 
-/// Returns the size to propose for replicas of `unit` that have `present`.
+/// True if a replica of the service was killed for want of memory in the days whose peaks count.
+fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool {
+    let killed = state.services.get(service).and_then(|record| record.sizes.as_ref()?.killed);
+    killed.is_some_and(|at| (at.millis() / 1_000).abs_diff(now.into()) < u64::from(day * MEMORY_DAYS))
+}
+
+/// Returns the size to propose for replicas of `unit` that have `present`. The peak that ends in a kill is rarely measured.
 fn proposal(unit: &Unit, known: &MeasuredUse, present: Size) -> Size {
-    Size { memory: if shows_memory(unit) { known.proposed.memory } else { present.memory }, ..known.proposed }
+    let memory = match known.proposed.memory {
+        _ if !shows_memory(unit) => present.memory,
+        memory if known.was_killed => memory.max(present.memory),
+        memory => memory,
+    };
+    Size { memory, ..known.proposed }
 }
 
 impl Monitoring {
@@ -68,6 +80,7 @@ impl Monitoring {
         let sizing = (proven.is_some() || unit.autosize.is_some()).then(|| view::sizing(state, service, unit))?;
         Some(Sizing {
             used: known.map(|known| known.used),
+            killed: known.is_some_and(|known| known.was_killed),
             proposed: proven.map(|known| proposal(unit, &known, sizing.asked)),
             measured: Millis::new(known.map_or(0, |known| u64::from(known.measured) * 1_000)),
             ..sizing
@@ -91,12 +104,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
             reason: SizeReason::NearLimit(size::mebibytes(used)),
         })
     };
-    state
-        .spec
-        .iter()
-        .flat_map(|spec| &spec.services)
-        .filter_map(|(name, service)| change(name, &service.unit))
-        .collect()
+    state.services.iter().filter_map(|(name, record)| change(name, record.target_unit()?)).collect()
 }
 
 /// Learns during one term, with at most a fifth of a processor.
@@ -133,13 +141,12 @@ async fn pass(app: &App) -> Option<()> {
     let state = app.group.state().await;
     let judged = blocking(move || {
         let (mut uses, mut loads) = (BTreeMap::new(), BTreeMap::new());
-        groups.into_iter().for_each(|(day, services)| uses.extend(judge(&state, day, services, &mut loads)));
+        groups.into_iter().for_each(|(day, services)| uses.extend(judge(&state, (day, time), services, &mut loads)));
         let capacity = |node: &Name| Some(spec.fleet_node(node.as_str())?.machine.cpu);
         let busy =
             loads.into_iter().filter(|(node, cores)| capacity(node).is_some_and(|cpu| size::is_busy(*cores, cpu)));
         let busy: BTreeSet<Name> = busy.map(|(node, _)| node).collect();
-        let changes: Vec<SizeChange> =
-            uses.iter().filter_map(|(name, used)| change(&state, name, used, time)).collect();
+        let changes: Vec<SizeChange> = uses.iter().filter_map(|(name, used)| change(&state, name, used)).collect();
         (uses, busy, changes)
     });
     let (uses, busy, changes) = judged.await.ok()?;
@@ -154,7 +161,7 @@ async fn pass(app: &App) -> Option<()> {
 /// Returns the use of services with the same `day`, and adds the cores that they have recently used to the `loads` of their nodes.
 fn judge(
     state: &State,
-    day: u32,
+    (day, now): (u32, u32),
     services: Vec<(ServiceName, PastUse)>,
     loads: &mut BTreeMap<Name, f32>,
 ) -> Vec<(ServiceName, MeasuredUse)> {
@@ -182,20 +189,20 @@ fn judge(
         let proposed =
             Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
         let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
-        Some((name, MeasuredUse { used, proposed, measured }))
+        let was_killed = was_killed(state, &name, day, now);
+        Some((name, MeasuredUse { used, proposed, measured, was_killed }))
     };
     rest.into_iter().enumerate().filter_map(measured).collect()
 }
 
 /// Returns the change of a service's size that its use calls for. It gets less only after nine tenths of a day were measured.
-fn change(state: &State, name: &ServiceName, known: &MeasuredUse, now: u32) -> Option<SizeChange> {
-    let (unit, record) = (&state.spec.as_ref()?.services.get(name)?.unit, state.services.get(name)?);
+fn change(state: &State, name: &ServiceName, known: &MeasuredUse) -> Option<SizeChange> {
+    let record = state.services.get(name)?;
+    let unit = record.target_unit()?;
     let (from, day) = (record.wanted_size(unit), day_of(unit));
-    let killed = record.sizes.as_ref().and_then(|sizes| sizes.killed);
-    let was_killed = killed.is_some_and(|at| (at.millis() / 1_000).abs_diff(now.into()) < u64::from(day * MEMORY_DAYS));
     // The use of the next revision is not known yet.
     let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();
-    let to = unit.nearest_size(size::next_size(from, proposal(unit, known, from), [is_known, is_known && !was_killed]));
+    let to = unit.nearest_size(size::next_size(from, proposal(unit, known, from), is_known));
     (to != from).then(|| SizeChange { service: name.clone(), from, to, reason: SizeReason::Use(known.used) })
 }
 

@@ -90,10 +90,15 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &AutoscaleArgs) -> Result<()
     };
     connect::runtime()?.block_on(async {
         let most = scaler.most(&scaler.spec().await?)?;
+        if arguments.min > most {
+            return Err(CommandError::new(format!("--min is {}, but the pool's count is {most}", arguments.min)));
+        }
+        let cannot_join = |error| CommandError::caused_by("no machine could join this cluster", &error);
+        scaler.client.trust().await.map_err(cannot_join)?;
         output::line(&format!(
             "the pool {} has from {} to {}",
             arguments.pool,
-            arguments.min.min(most),
+            arguments.min,
             count(most.into(), "machine")
         ))?;
         tokio::select! {
@@ -211,19 +216,24 @@ impl PoolScaler<'_> {
             ));
         }
         for (token, node) in tokens {
-            self.tell(format!("{node} is started: the pool needs {}", count(needed as u64, "machine"))).await?;
+            self.tell(format!("{node} is being started: the pool needs {}", count(needed as u64, "machine"))).await?;
             let command = run_command(self.arguments.start.clone(), node.clone(), Some(token.reveal()));
-            commands.spawn(async move { command.await.map(|()| node) });
+            commands.spawn(async move { (node, command.await) });
         }
-        let mut result = Ok(());
-        for started in commands.join_all().await {
-            result = started.map(|node| _ = self.starting.insert(node, began)).and(result);
+        self.retry_at = Instant::now();
+        for (node, started) in commands.join_all().await {
+            let Err(error) = started else {
+                self.starting.insert(node, began);
+                continue;
+            };
+            self.retry_at = Instant::now() + RETRY;
+            let cause = error.lines().collect::<Vec<_>>().join(": ");
+            self.tell(format!("{cause}; the next try is in {}", Millis::from(RETRY))).await?;
         }
-        self.retry_at = Instant::now() + if result.is_ok() { Duration::ZERO } else { RETRY };
-        result
+        Ok(())
     }
 
-    /// Drains the emptiest machine whose replicas can all move without an interruption.
+    /// Drains a machine whose replicas can all move without an interruption: one with a risk, or else the emptiest.
     async fn drain_one(&mut self, mut own: Vec<&NodeStatus>, needed: usize) -> Result<(), CommandError> {
         let volumes = self.client.volumes().await?.volumes;
         let with_data =
@@ -231,7 +241,7 @@ impl PoolScaler<'_> {
         let with_data: BTreeSet<&Name> = with_data.collect();
         own.retain(|node| node.state == NodeState::Ready && !with_data.contains(&node.name));
         own.reverse();
-        own.sort_by_key(|node| node.replicas);
+        own.sort_by_key(|node| (node.risk.is_none(), node.replicas));
         for node in own.into_iter().take(CANDIDATES).map(|node| &node.name) {
             let report = self.client.drain_report(node).await?;
             let is_harmless = |fate: &DrainFate| {
