@@ -12,6 +12,7 @@ use icefield_lab::resolver::{self, ResolvedService};
 use icefield_lab::sharing;
 use serde_json::Value;
 
+use crate::common::secure::wait_for;
 use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, get, kill};
 
 /// A web server that answers with its version. Of the bad versions, one ends at once, one never answers, and one
@@ -61,7 +62,8 @@ fn large(environment: &TestEnvironment, version: &str, update: &str) -> PathBuf 
     let text = SPEC.replace("VERSION", version).replace("UPDATE", update).replace("15s", "3m").replace("30s", "120s");
     let text = text.replace("for name in [\"a\", \"b\", \"c\"]", "for name in [\"n%d\" % at for at in range(10)]");
     environment.write("app.py", APP);
-    environment.write(&format!("{version}.star"), &text.replace("replicas = 4", "replicas = 50"))
+    // While ten programs start on two cores, a node may learn of a change later than the default drain allows for.
+    environment.write(&format!("{version}.star"), &text.replace("replicas = 4", "replicas = 50, drain = \"6s\""))
 }
 
 /// Writes a file that declares the service with this version and update strategy.
@@ -260,7 +262,8 @@ fn a_bad_version_goes_back_by_itself_with_python() {
     let held = SURGING.replace("healthy_for = \"500ms\"", "healthy_for = \"4s\"");
     let outcome = apply(&environment, "spoils", &held);
     assert_eq!(outcome.code, Some(3), "{outcome:#?}");
-    assert_eq!(answers(&cluster), ["v1"]);
+    // The additional replica is removed a moment after the rollout has ended.
+    wait_for("only the old version to answer", || answers(&cluster) == ["v1"]);
     cluster.stop();
 }
 
