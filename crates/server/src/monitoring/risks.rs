@@ -57,6 +57,7 @@ impl RiskWatch {
         let nodes: Vec<&NodeStatus> =
             nodes.iter().filter(|node| !matches!(node.state, NodeState::Joining | NodeState::Undeclared)).collect();
         let (reports, before) = (std::mem::take(&mut self.reports), std::mem::take(&mut self.before));
+        // The 0 is the clock of this server, which counts as one more.
         let mut offsets: Vec<i64> = reports.values().map(|(_, ahead)| *ahead).chain([0]).collect();
         offsets.sort_unstable();
         let (usual, mut signs) = (offsets[offsets.len() / 2], Vec::new());

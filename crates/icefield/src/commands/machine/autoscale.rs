@@ -240,6 +240,7 @@ impl PoolScaler<'_> {
             volumes.iter().flat_map(|volume| volume.moving.iter().map(|moving| &moving.to).chain([&volume.node]));
         let with_data: BTreeSet<&Name> = with_data.collect();
         own.retain(|node| node.state == NodeState::Ready && !with_data.contains(&node.name));
+        // Of equal ones, the last of the list goes first.
         own.reverse();
         own.sort_by_key(|node| (node.risk.is_none(), node.replicas));
         for node in own.into_iter().take(CANDIDATES).map(|node| &node.name) {
