@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_api::operations::AddNote;
 use icefield_api::{Bond, DrainFate, NodeAction, NodeState, NodeStatus, NoteRequest, Status};
 use icefield_client::Client;
-use icefield_spec::{Millis, Name, Spec, Timestamp};
+use icefield_spec::{Millis, Name, Spec};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
@@ -174,7 +174,7 @@ impl PoolScaler<'_> {
     /// Returns the machines for the replicas that are there, or expected before another machine would be ready.
     async fn needed(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
         let most = self.most(&spec)?;
-        let now = Timestamp::EPOCH + Millis::from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        let now = connect::now();
         // A quarter more allows for the pause between rounds, and for a slower start.
         let lead = self.measured_lead.map_or(self.arguments.lead, Millis::from) * 5 / 4;
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
