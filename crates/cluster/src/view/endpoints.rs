@@ -13,7 +13,8 @@ use crate::observe::{Observations, is_healthy};
 /// left out: new ones until the switch, and old ones after it.
 ///
 /// A replica also counts as serving while this server has not heard of its node yet: a new leader must not remove
-/// working endpoints because it has no heartbeats yet.
+/// working endpoints because it has no heartbeats yet. Those that a rollout has just placed there may still be starting, so
+/// they are left out, unless they are more than half of the endpoints.
 pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> Endpoints {
     Endpoints::new(serving(state, seen, service))
 }
@@ -34,6 +35,15 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
         Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols, zone: None, weight: None })
     };
     let mut all: Vec<Endpoint> = serving.filter_map(endpoint).collect();
+    if let Some(rollout) = record.map(|record| &record.rollout) {
+        let may_be_starting = |endpoint: &Endpoint| {
+            let is_new = rollout.surge.contains(&endpoint.index) || rollout.advanced.contains(&endpoint.index);
+            is_new && seen.node(endpoint.node.as_str()).is_none()
+        };
+        if all.iter().filter(|endpoint| may_be_starting(endpoint)).count() * 2 <= all.len() {
+            all.retain(|endpoint| !may_be_starting(endpoint));
+        }
+    }
     weigh(state, service, &mut all);
     all
 }
@@ -123,6 +133,25 @@ mod tests {
         message[0] = report("web/0", "b", ReplicaState::Healthy, 0);
         seen.heartbeat(&name("n1"), heartbeat(message), time(2));
         assert_eq!(indexes(&sample, &seen), [0_u32; 0], "what is of another revision is about to go");
+    }
+
+    #[test]
+    fn a_new_leader_does_not_assume_that_the_replicas_of_a_rollout_have_started() {
+        let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 3)]));
+        for (text, node) in [("web/0", "n1"), ("web/1", "n1"), ("web/2", "n2")] {
+            sample.place(text, node);
+        }
+        let advance = |sample: &mut Sample, count| {
+            sample.state.services.get_mut("web").unwrap().rollout.advanced = ReplicaIndex::first(count).collect();
+        };
+        let mut seen = Observations::new(time(0));
+        advance(&mut sample, 1);
+        assert_eq!(indexes(&sample, &seen), [1, 2]);
+        advance(&mut sample, 2);
+        assert_eq!(indexes(&sample, &seen), [0, 1, 2], "one replica could not bear all calls");
+        advance(&mut sample, 1);
+        seen.heartbeat(&name("n1"), heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 0)]), time(1));
+        assert_eq!(indexes(&sample, &seen), [0, 2]);
     }
 
     #[test]
