@@ -1,7 +1,7 @@
 //! The settings of containers and virtual machines that files for Nix and systemd can express. Such a container pulls its image
 //! itself, and shares the network of its node.
 
-use icefield_spec::{Container, Image, Microvm, VmSettings};
+use icefield_spec::{Container, ContainerMount, Image, Microvm, Name, Run, Unit, VmSettings};
 
 /// Returns the name of a container's image, with its digest if that was pinned. It is empty for an image that no registry has.
 pub(crate) fn image(container: &Container) -> String {
@@ -12,16 +12,24 @@ pub(crate) fn image(container: &Container) -> String {
     }
 }
 
+/// Returns the volumes that a container has at paths of its own, with those paths.
+pub(crate) fn mounted_volumes(unit: &Unit) -> Vec<(&Name, &str)> {
+    let Run::Container(container) = &unit.run else { return Vec::new() };
+    let volumes = container.mounts.iter().filter_map(|(path, mount)| match mount {
+        ContainerMount::Volume { volume } => Some((volume, path.as_str())),
+        ContainerMount::Package { .. } | ContainerMount::Node { .. } => None,
+    });
+    volumes.collect()
+}
+
 /// Returns the first setting of a container that these files cannot express.
 pub(crate) fn unwritable_of_container(container: &Container) -> Option<&'static str> {
     first([
         (!matches!(container.image, Image::Registry(_)), "an image that is in no registry"),
         (container.vm.is_some(), "isolation = \"vm\""),
         (container.credentials.is_some(), "credentials"),
-        (container.entrypoint.is_some(), "an entrypoint"),
         (!container.publish.is_empty(), "published ports"),
-        (!container.mounts.is_empty() || !container.tmpfs.is_empty(), "mounts"),
-        (!container.devices.is_empty(), "devices"),
+        (container.mounts.values().any(|mount| matches!(mount, ContainerMount::Package { .. })), "a mounted folder()"),
     ])
 }
 

@@ -1,6 +1,6 @@
 //! The settings of a process besides its user, in the words of systemd and of podman. All targets use them.
 
-use icefield_spec::{Capability, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit};
+use icefield_spec::{Capability, ContainerMount, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit};
 
 /// Returns the settings of systemd for a unit's process that are the same for all its replicas, by name. The working folder, the
 /// writable folders and the capabilities depend on the replica.
@@ -77,6 +77,18 @@ pub(crate) fn podman_options(unit: &Unit) -> Vec<String> {
     if let Run::Container(container) = &unit.run {
         options.extend(container.user.iter().map(|user| format!("--user={user}")));
         options.extend(container.init.then(|| "--init".to_owned()));
+        options.extend(container.entrypoint.iter().map(|words| format!("--entrypoint={}", serde_json::json!(words))));
+        options.extend(container.tmpfs.iter().map(|path| format!("--tmpfs={path}")));
+        options.extend(container.devices.iter().map(|path| format!("--device={path}")));
+        options.extend(container.mounts.iter().filter_map(|(inside, mount)| match mount {
+            ContainerMount::Node { path, writable } => {
+                Some(format!("--volume={path}:{inside}{}", if *writable { "" } else { ":ro" }))
+            }
+            ContainerMount::Volume { .. } | ContainerMount::Package { .. } => None,
+        }));
+        // It is podman that stops the container, and not systemd.
+        options.extend(unit.stop.map(|stop| format!("--stop-signal={}", stop.signal.name())));
+        options.push(format!("--stop-timeout={}", unit.stop_grace.get().div_ceil(1_000)));
     }
     options
 }
@@ -131,6 +143,7 @@ mod tests {
         --cap-drop=all
         --cap-add=NET_BIND_SERVICE
         --cap-add=NET_ADMIN
+        --stop-timeout=10
         ");
     }
 }

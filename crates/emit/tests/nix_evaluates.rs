@@ -34,7 +34,7 @@ fn every_replica_is_a_unit_with_its_command_and_variables_with_nix() {
             let unit_name = format!("icefield-{}@{}", id.service, id.index);
             let (command, variables) = expected(&plan, id);
             let found = &services[&unit_name];
-            let exec_start = || split(found["serviceConfig"]["ExecStart"].as_str().expect("a text"), true);
+            let exec_start = || split(found["serviceConfig"]["ExecStart"].as_str().unwrap_or_default(), true);
             let argv = match &unit.run {
                 Run::Exec { .. } if command[0] == "python3" => {
                     [vec!["/nix/store/coreutils/bin/env".to_owned()], command].concat()
@@ -47,25 +47,22 @@ fn every_replica_is_a_unit_with_its_command_and_variables_with_nix() {
                 }
                 Run::Container(container) => {
                     let icefield_spec::Image::Registry(image) = &container.image else { unreachable!() };
-                    let mut argv: Vec<String> = ["/nix/store/podman/bin/podman", "run", "--name=icefield-store-0"]
-                        .iter()
-                        .chain(&["--replace", "--rm", "--cgroups=split", "--network=host", "--umask=0027"])
-                        .chain(&["--workdir=/var/lib/icefield/volumes/store-0/data"])
-                        .map(|word| (*word).to_owned())
-                        .collect();
-                    argv.extend(variables.iter().map(|(name, value)| format!("--env={name}={value}")));
-                    let file = "/etc/icefield/endpoints/web.json";
-                    let data = "/var/lib/icefield/volumes/store-0/data";
-                    argv.extend([
-                        format!("--volume={file}:{file}:ro"),
-                        "--volume=/etc/icefield/files/store-0/etc/redis.conf:/etc/redis.conf:ro".into(),
-                        "--volume=/run/credentials/icefield-store@0.service/run_secrets_acl:/run/secrets/acl:ro".into(),
-                        format!("--volume={data}:{data}"),
-                        image.clone(),
-                    ]);
+                    let (file, data) = ("/etc/icefield/endpoints/web.json", "/var/lib/icefield/volumes/store-0/data");
+                    let volumes = [
+                        &format!("{file}:{file}:ro"),
+                        "/etc/icefield/files/store-0/etc/redis.conf:/etc/redis.conf:ro",
+                        "/run/credentials/icefield-store@0.service/run_secrets_acl:/run/secrets/acl:ro",
+                        &format!("{data}:{data}"),
+                    ];
+                    let container = json!({"serviceName": unit_name, "image": image, "cmd": command, "environment": variables,
+                        "environmentFiles": [], "user": null, "workdir": data, "volumes": volumes,
+                        "extraOptions": ["--cgroups=split", "--network=host", "--umask=0027", "--stop-timeout=10"]});
+                    let expected = json!({"backend": "podman", "containers": {"icefield-store-0": container}});
+                    assert_eq!(config["virtualisation"]["oci-containers"], expected);
                     assert_eq!(found["serviceConfig"]["Delegate"], true);
                     assert_eq!(found["environment"], json!({}));
-                    [argv, command].concat()
+                    // NixOS writes the command.
+                    Vec::new()
                 }
                 Run::Package { .. } | Run::Nixos { .. } | Run::Microvm { .. } | Run::Gateway {} | Run::Mesh {} => {
                     continue;
@@ -91,6 +88,23 @@ fn every_replica_is_a_unit_with_its_command_and_variables_with_nix() {
             units.insert(unit_name);
         }
         assert_eq!(keys(services), units.iter().map(String::as_str).collect(), "no unit more");
+    }
+}
+
+#[test]
+fn a_job_in_a_container_is_a_plain_unit_with_nix() {
+    let mut spec = shop(false);
+    let run = json!({"kind": "container", "image": "a.example/b", "command": ["c"], "entrypoint": ["/bin/sh", "-c"]});
+    spec.jobs.get_mut("migrate").expect("it is declared").unit.run = serde_json::from_value(run).expect("a container");
+    let files = |target| emit(target, &spec, &plans(&spec)).expect("the shop can be written");
+    let Some(nix) = Nix::with(&files(Target::Nix), "a_job_in_a_container_is_a_plain_unit_with_nix") else { return };
+    let (config, units) = (nix.node("metal-1"), files(Target::Systemd));
+    let unit = units.get("nodes/metal-1/systemd/system/icefield-migrate@0.service").expect("it is no quadlet");
+    let of_nix = config["systemd"]["services"]["icefield-migrate@0"]["serviceConfig"]["ExecStart"].as_str();
+    for line in [of_nix, unit.lines().find_map(|line| line.strip_prefix("ExecStart="))] {
+        let argv = split(line.expect("it has a command"), true);
+        assert!(argv.ends_with(&["a.example/b".into(), "c".into()]), "{argv:?}");
+        assert!(argv.contains(&r#"--entrypoint=["/bin/sh","-c"]"#.into()), "{argv:?}");
     }
 }
 

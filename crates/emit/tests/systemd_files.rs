@@ -12,7 +12,10 @@ use insta::assert_snapshot;
 use proptest::prelude::*;
 
 fn unit<'a>(tree: &'a Tree, node: &str, name: &str) -> &'a str {
-    tree.get(&format!("nodes/{node}/systemd/system/{name}.service")).unwrap_or_else(|| panic!("{node} has no {name}"))
+    let quadlet = tree.get(&format!("nodes/{node}/containers/systemd/{name}.container"));
+    quadlet
+        .or(tree.get(&format!("nodes/{node}/systemd/system/{name}.service")))
+        .unwrap_or_else(|| panic!("{node} has no {name}"))
 }
 
 fn values<'a>(unit: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
@@ -51,7 +54,8 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
         for id in plan.replicas.keys() {
             let text = unit(&tree, plan.node.as_str(), &format!("icefield-{}@{}", id.service, id.index));
             let (command, variables) = expected(&plan, id);
-            let argv = split(values(text, "ExecStart").next().expect("there is one"), true);
+            let lines = ["ExecStart", "PodmanArgs", "Exec"].into_iter().flat_map(|key| values(text, key));
+            let argv: Vec<String> = lines.flat_map(|line| split(line, true)).collect();
             assert!(argv.ends_with(&command), "{argv:?}");
             let assigned: Vec<String> = values(text, "Environment").flat_map(|line| split(line, false)).collect();
             let wanted = variables.iter().map(|(name, value)| format!("{name}={value}"));

@@ -163,6 +163,11 @@ let
           default = "";
           description = "The image, for the kind container.";
         };
+        volumePaths = mkOption {
+          type = types.attrsOf types.str;
+          default = { };
+          description = "The volumes that a container has at paths of its own, by path.";
+        };
         guest = mkOption {
           type = types.listOf types.raw;
           default = [ ];
@@ -357,36 +362,71 @@ let
   podman = "${config.virtualisation.podman.package}/bin/podman";
   containerName = service: index: "icefield-${service.name}-${index}";
 
-  # The variables are arguments, not podman's own environment, which they could disturb.
-  podmanRun =
-    service: index: replica:
-    [
-      podman
-      "run"
-      "--name=${containerName service index}"
-      "--replace"
-      "--rm"
+  # True if NixOS's own module runs the container. It has none that runs to its end.
+  isOci = service: service.kind == "container" && service.job == null;
+
+  container = service: index: replica: {
+    inherit (service) image user;
+    inherit (replica) environment;
+    serviceName = "icefield-${service.name}@${index}";
+    cmd = resolve service.command replica.environment;
+    workdir = resolve service.workdir replica.environment;
+    environmentFiles = lib.optional (service.secretEnvironment != null) service.secretEnvironment;
+    volumes =
+      # One by one: the files are links that lead nowhere inside the container.
+      map (used: "${endpointsFolder}/${used}.json:${endpointsFolder}/${used}.json:ro") (
+        builtins.attrNames service.uses
+      )
+      ++ map (path: "/etc/${filesFolder service index}/${lib.removePrefix "/" path}:${path}:ro") (
+        builtins.attrNames replica.files
+      )
+      ++ map (path: "${credentialsFolder service index}/${credentialName path}:${path}:ro") (
+        builtins.attrNames service.secretFiles
+      )
+      ++ map (folder: "${folder}:${folder}") replica.volumes
+      ++ lib.mapAttrsToList (
+        path: volume: "/var/lib/${volumesFolder service index}/${volume}:${path}"
+      ) service.volumePaths;
+    extraOptions = [
       # The container stays in the unit's control group, so that the unit's limits hold.
       "--cgroups=split"
       "--network=host"
     ]
-    ++ lib.optional (service.user != null) "--user=${service.user}"
-    ++ service.podmanOptions
-    ++ lib.optional (service.workdir != null) "--workdir=${resolve service.workdir replica.environment}"
-    ++ lib.mapAttrsToList (name: value: "--env=${name}=${value}") replica.environment
-    ++ lib.optional (service.secretEnvironment != null) "--env-file=${service.secretEnvironment}"
-    # One by one: the files are links that lead nowhere inside the container.
-    ++ map (used: "--volume=${endpointsFolder}/${used}.json:${endpointsFolder}/${used}.json:ro") (
-      builtins.attrNames service.uses
-    )
-    ++ map (path: "--volume=/etc/${filesFolder service index}/${lib.removePrefix "/" path}:${path}:ro") (
-      builtins.attrNames replica.files
-    )
-    ++ map (path: "--volume=${credentialsFolder service index}/${credentialName path}:${path}:ro") (
-      builtins.attrNames service.secretFiles
-    )
-    ++ map (folder: "--volume=${folder}:${folder}") replica.volumes
-    ++ [ service.image ];
+    ++ service.podmanOptions;
+  };
+
+  # The variables are arguments, not podman's own environment, which they could disturb.
+  podmanRun =
+    name: container:
+    [
+      podman
+      "run"
+      "--name=${name}"
+      "--replace"
+      "--rm"
+    ]
+    ++ container.extraOptions
+    ++ lib.optional (container.user != null) "--user=${container.user}"
+    ++ lib.optional (container.workdir != null) "--workdir=${container.workdir}"
+    ++ lib.mapAttrsToList (name: value: "--env=${name}=${value}") container.environment
+    ++ map (file: "--env-file=${file}") container.environmentFiles
+    ++ map (volume: "--volume=${volume}") container.volumes
+    ++ [ container.image ]
+    ++ container.cmd;
+
+  # Leaves the commands of a container's unit to NixOS, and puts our other settings above its defaults.
+  besideOci =
+    service: settings:
+    if isOci service then
+      builtins.mapAttrs (_: lib.mkForce) (
+        removeAttrs settings [
+          "ExecStart"
+          "ExecStopPost"
+          "Type"
+        ]
+      )
+    else
+      settings;
 
   argv =
     service: index: replica:
@@ -394,7 +434,7 @@ let
       command = resolve service.command replica.environment;
     in
     if service.kind == "container" then
-      podmanRun service index replica ++ command
+      podmanRun (containerName service index) (container service index replica)
     else if service.package == null then
       command
     else
@@ -452,7 +492,7 @@ let
         environment = lib.optionalAttrs (!isContainer) (
           variables // lib.optionalAttrs (variables ? PATH) { PATH = lib.mkForce variables.PATH; }
         );
-        serviceConfig = {
+        serviceConfig = besideOci service ({
           ExecStart = commandLine (argv service index replica);
           TimeoutStopSec = service.stopTimeout;
           CPUWeight = lib.max 1 (lib.min 10000 (service.cpu / 10));
@@ -529,7 +569,7 @@ let
           # podman passes the signal on; the rest of the group is killed when the time is up.
           KillMode = "mixed";
           ExecStopPost = "-" + commandLine [ podman "rm" "--force" "--ignore" (containerName service index) ];
-        };
+        });
       };
     };
 in
@@ -602,6 +642,23 @@ in
     systemd.tmpfiles.rules = lib.concatMap (folder: [ "d ${folder} 0700 - - -" ]) (
       builtins.concatLists (eachReplica [ "microvm" "nixos" ] (_: _: replica: replica.volumes))
     );
+
+    virtualisation.oci-containers =
+      let
+        containers = builtins.concatLists (
+          eachReplica [ "container" ] (
+            service: index: replica:
+            lib.optional (isOci service) {
+              name = containerName service index;
+              value = container service index replica;
+            }
+          )
+        );
+      in
+      lib.mkIf (containers != [ ]) {
+        backend = "podman";
+        containers = builtins.listToAttrs containers;
+      };
 
     virtualisation.podman.enable = lib.mkIf (eachReplica [ "container" ] (_: _: _: true) != [ ]) true;
 

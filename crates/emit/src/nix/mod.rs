@@ -15,8 +15,8 @@
 //! The command and environment of a service are Nix functions of a replica's variables. So a service's file is valid
 //! for all nodes, Nix itself inserts the replica's ports and address, and nothing depends on systemd's expansion.
 //!
-//! Containers are started by `podman run` in our own units, not by NixOS's `oci-containers`. So they have the same
-//! names, limits and restarts as all other replicas, in this target and in the systemd target.
+//! Containers are `virtualisation.oci-containers`, in units with the same names, limits and restarts as all other replicas.
+//! Those cannot run to an end, so a job in a container is a unit of our own.
 //!
 //! During a rollout, a service has two revisions: `services/web.nix` is the declared one, and
 //! `services/web.<revision>.nix` is the one that some replicas still have.

@@ -61,6 +61,9 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
             out.push_str("    image = ");
             text::string(&mut out, &sandbox::image(container));
             out.push_str(";\n");
+            for (volume, path) in sandbox::mounted_volumes(unit) {
+                let _ = writeln!(out, "    volumePaths.{} = \"{volume}\";", super::nix_string(path));
+            }
         }
         Run::Microvm(machine) => list(&mut out, 4, "guest", module_paths(service, &machine.modules)),
         _ => {}
@@ -135,7 +138,7 @@ fn process(out: &mut String, unit: &Unit) -> Result<(), InvalidReference> {
         }
         out.push_str("    };\n");
     }
-    let quoted = |text: String| format!("\"{text}\"");
+    let quoted = |text: String| super::nix_string(&text);
     let (list_name, items) = match unit.run {
         Run::Container { .. } => ("podmanOptions", surroundings::podman_options(unit)),
         _ => ("capabilities", surroundings::declared_capabilities(unit).collect()),

@@ -16,16 +16,31 @@ use crate::{files, sandbox, secrets, surroundings, volumes};
 pub(super) const NIX_PATH: &str =
     "/nix/var/nix/profiles/default/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// The way in which a replica is started.
+pub(super) enum Start {
+    /// A program with its arguments.
+    Program(Vec<String>),
+    Container(PodmanRun),
+}
+
+/// The arguments of `podman run`.
+pub(super) struct PodmanRun {
+    pub(super) name: String,
+    pub(super) options: Vec<String>,
+    pub(super) image: String,
+    pub(super) command: Vec<String>,
+}
+
 /// Returns the program and its arguments, with all references expanded.
 ///
 /// Programs without a plain absolute path are started by `env`, because systemd would not search the unit's own path.
-pub(super) fn argv(
+pub(super) fn start(
     service: &ServiceName,
     index: ReplicaIndex,
     unit: &Unit,
     system: &str,
     variables: &BTreeMap<String, String>,
-) -> Result<Vec<String>, EmitError> {
+) -> Result<Start, EmitError> {
     let expanded = |argument: &String| expand(argument, &|name| variables.get(name).cloned());
     let command: Result<Vec<String>, InvalidReference> = unit.run.command().iter().map(expanded).collect();
     let command = command.map_err(|source| EmitError::Reference {
@@ -33,15 +48,19 @@ pub(super) fn argv(
         place: "the command".into(),
         source,
     })?;
-    match &unit.run {
-        Run::Container(container) => {
-            let workdir = workdir(service, unit, variables)?;
-            Ok(podman(service, index, unit, &sandbox::image(container), variables, workdir, command))
+    Ok(match &unit.run {
+        Run::Container(container) => Start::Container(PodmanRun {
+            name: format!("icefield-{}-{index}", service.file_name()),
+            options: podman_options(service, index, unit, variables, workdir(service, unit, variables)?),
+            image: sandbox::image(container),
+            command,
+        }),
+        Run::Nix { package, closures, .. } => {
+            Start::Program(nix(service, &Package::of(service, package, closures)?, system, command)?)
         }
-        Run::Nix { package, closures, .. } => nix(service, &Package::of(service, package, closures)?, system, command),
-        _ if command.first().is_some_and(|program| is_plain_path(program)) => Ok(command),
-        _ => Ok(std::iter::once("/usr/bin/env".to_owned()).chain(command).collect()),
-    }
+        _ if command.first().is_some_and(|program| is_plain_path(program)) => Start::Program(command),
+        _ => Start::Program(std::iter::once("/usr/bin/env".to_owned()).chain(command).collect()),
+    })
 }
 
 /// Returns the working folder that a service declares, with all references expanded.
@@ -58,30 +77,15 @@ pub(super) fn workdir(
     })
 }
 
-/// Returns the command that removes the remains of a container.
-pub(super) fn remove_container(service: &ServiceName, index: ReplicaIndex) -> Vec<String> {
-    let words = ["/usr/bin/env", "podman", "rm", "--force", "--ignore"];
-    words.map(str::to_owned).into_iter().chain([container_name(service, index)]).collect()
-}
-
-fn container_name(service: &ServiceName, index: ReplicaIndex) -> String {
-    format!("icefield-{}-{index}", service.file_name())
-}
-
-/// Returns the command that runs a container. Variables are passed as arguments, because podman's own environment could
-/// affect podman. The container stays in the unit's control group, so that the unit's limits apply to it.
-fn podman(
+/// Returns the options of `podman run`. Variables are among them, because podman's own environment could affect podman.
+fn podman_options(
     service: &ServiceName,
     index: ReplicaIndex,
     unit: &Unit,
-    image: &str,
     variables: &BTreeMap<String, String>,
     workdir: Option<String>,
-    command: Vec<String>,
 ) -> Vec<String> {
-    let mut argv: Vec<String> = ["/usr/bin/env", "podman", "run"].map(str::to_owned).into();
-    argv.push(format!("--name={}", container_name(service, index)));
-    argv.extend(["--replace", "--rm", "--cgroups=split", "--network=host"].map(str::to_owned));
+    let mut argv = vec!["--network=host".to_owned()];
     argv.extend(unit.user.iter().map(|user| format!("--user={user}")));
     argv.extend(surroundings::podman_options(unit));
     argv.extend(workdir.map(|folder| format!("--workdir={folder}")));
@@ -95,8 +99,9 @@ fn podman(
     }
     argv.extend(files::on_node(service, index, unit).map(|(path, on_node)| format!("--volume={on_node}:{path}:ro")));
     argv.extend(volumes::paths(service, index, unit).map(|path| format!("--volume={path}:{path}")));
-    argv.push(image.to_owned());
-    argv.extend(command);
+    for (volume, path) in sandbox::mounted_volumes(unit) {
+        argv.push(format!("--volume={}/{volume}:{path}", volumes::folder(service, index)));
+    }
     argv
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! README                                              instructions for deploying the units
 //! nodes/<node>/systemd/system/icefield-web@0.service  one unit for each replica
+//! nodes/<node>/containers/systemd/icefield-db@0.container  a quadlet instead, for a replica in a container
 //! nodes/<node>/manifest.json                          the node's plan, in the format that agents receive
 //! endpoints/<service>.json                            the endpoints of a service that another one uses
 //! ```
@@ -13,6 +14,7 @@
 mod command;
 mod job_unit;
 mod mount;
+mod quadlet;
 mod restart;
 mod unit_file;
 pub(crate) mod word;
@@ -58,10 +60,14 @@ impl TargetWriter for Systemd<'_> {
         let mut written = Vec::with_capacity(plan.replicas.len() + 1);
         for group in self.fleet.groups(plan)? {
             for (index, replica) in &group.replicas {
-                let name = format!("icefield-{}@{index}.service", group.service.service.file_name());
+                let name = format!("icefield-{}@{index}", group.service.service.file_name());
+                let path = match unit_file::is_quadlet(group.service) {
+                    true => format!("nodes/{node}/containers/systemd/{name}.container"),
+                    false => format!("nodes/{node}/systemd/system/{name}.service"),
+                };
                 let replica = Replica::new(plan, group.service, *index, replica);
                 let text = unit_file::text(plan, group.service, *index, &replica)?;
-                written.push(File::new(format!("nodes/{node}/systemd/system/{name}"), text));
+                written.push(File::new(path, text));
                 let service = group.service;
                 for (path, text) in replica.files()? {
                     let path = files::emitted(service.service, *index, path);

@@ -1,16 +1,22 @@
-//! Generator of `icefield-<service>@<index>.service`.
+//! Generator of `icefield-<service>@<index>.service`, and of the `.container` that a replica in a container has instead.
 
 use std::fmt::Write;
 
 use icefield_plan::NodePlan;
 use icefield_spec::{ReplicaIndex, Run, Unit, credential_name};
 
-use super::{command, job_unit, restart, word};
+use super::command::{PodmanRun, Start};
+use super::{command, job_unit, quadlet, restart, word};
 use crate::EmitError;
 use crate::fleet::ServiceRevision;
 use crate::limits::{cpu_weight, kill_mode, stop_timeout};
 use crate::replica::Replica;
 use crate::{files, secrets, surroundings, volumes};
+
+/// Returns true if a replica's file is a quadlet. Podman 4.4 has none that runs to its end, so jobs are plain units.
+pub(super) const fn is_quadlet(service: &ServiceRevision<'_>) -> bool {
+    matches!(service.unit.run, Run::Container { .. }) && service.job.is_none()
+}
 
 pub(super) fn text(
     plan: &NodePlan,
@@ -20,7 +26,7 @@ pub(super) fn text(
 ) -> Result<String, EmitError> {
     let ServiceRevision { service: name, revision, unit, .. } = *service;
     let mut variables = replica.variables()?;
-    let argv = command::argv(name, index, unit, &plan.system, &variables)?;
+    let start = command::start(name, index, unit, &plan.system, &variables)?;
     let is_container = matches!(unit.run, Run::Container { .. });
     if is_container {
         variables.clear();
@@ -50,24 +56,7 @@ pub(super) fn text(
     if !mounts.is_empty() {
         let _ = writeln!(out, "RequiresMountsFor={}", mounts.join(" "));
     }
-    let kind = if service.job.is_some() { "oneshot" } else { "exec" };
-    let _ = write!(out, "\n[Service]\nType={kind}\n");
-    for (path, mode) in files::special_modes(unit) {
-        let path = format!("{}/{}", files::folder(name, index), path.trim_start_matches('/'));
-        // The `+` runs these commands as root, whichever user the service has.
-        if let Some(user) = &unit.user {
-            let _ = writeln!(out, "ExecStartPre=+/usr/bin/env chown {user} {path}");
-        }
-        let _ = writeln!(out, "ExecStartPre=+/usr/bin/env chmod {mode} {path}");
-    }
-    out.push_str("ExecStart=");
-    words(&mut out, &argv);
-    if is_container {
-        out.push_str("ExecStopPost=-");
-        words(&mut out, &command::remove_container(name, index));
-        // podman forwards the signal to the container. After the stop timeout, the rest of the control group is killed.
-        out.push_str("Delegate=yes\nKillMode=mixed\n");
-    }
+    commands(&mut out, service, index, &start);
     for (name, value) in &variables {
         out.push_str("Environment=");
         word::assignment(&mut out, name, value);
@@ -101,6 +90,46 @@ pub(super) fn text(
         out.push_str("\n[Install]\nWantedBy=multi-user.target\n");
     }
     Ok(out)
+}
+
+/// Begins the section `[Service]`, and writes all that starts the replica.
+fn commands(out: &mut String, service: &ServiceRevision<'_>, index: ReplicaIndex, start: &Start) {
+    let ServiceRevision { service: name, unit, .. } = *service;
+    match start {
+        Start::Container(run) if is_quadlet(service) => {
+            quadlet::section(out, run);
+            // The first start pulls the image.
+            out.push_str("\n[Service]\nTimeoutStartSec=infinity\n");
+        }
+        _ if service.job.is_some() => out.push_str("\n[Service]\nType=oneshot\n"),
+        _ => out.push_str("\n[Service]\nType=exec\n"),
+    }
+    for (path, mode) in files::special_modes(unit) {
+        let path = format!("{}/{}", files::folder(name, index), path.trim_start_matches('/'));
+        // The `+` runs these commands as root, whichever user the service has.
+        if let Some(user) = &unit.user {
+            let _ = writeln!(out, "ExecStartPre=+/usr/bin/env chown {user} {path}");
+        }
+        let _ = writeln!(out, "ExecStartPre=+/usr/bin/env chmod {mode} {path}");
+    }
+    match start {
+        Start::Container(_) if is_quadlet(service) => {}
+        Start::Container(run) => container(out, run),
+        Start::Program(argv) => {
+            out.push_str("ExecStart=");
+            word::arguments(out, argv);
+        }
+    }
+}
+
+/// Writes the commands that run a container in the unit's control group, so that the unit's limits apply to it.
+fn container(out: &mut String, run: &PodmanRun) {
+    let name = &run.name;
+    let _ = write!(out, "ExecStart=/usr/bin/env podman run --name={name} --replace --rm --cgroups=split ");
+    word::arguments(out, &[&run.options[..], std::slice::from_ref(&run.image), &run.command].concat());
+    let _ = writeln!(out, "ExecStopPost=-/usr/bin/env podman rm --force --ignore {name}");
+    // podman forwards the signal to the container. After the stop timeout, the rest of the control group is killed.
+    out.push_str("Delegate=yes\nKillMode=mixed\n");
 }
 
 /// Writes the surroundings of the replica's process, besides its user.
@@ -143,14 +172,4 @@ fn end(out: &mut String, unit: &Unit, is_container: bool) {
         }
     }
     let _ = writeln!(out, "TimeoutStopSec={}", stop_timeout(unit.stop_grace));
-}
-
-fn words(out: &mut String, words: &[String]) {
-    for (at, text) in words.iter().enumerate() {
-        if at > 0 {
-            out.push(' ');
-        }
-        word::argument(out, text);
-    }
-    out.push('\n');
 }

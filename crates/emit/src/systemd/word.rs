@@ -7,6 +7,17 @@ pub fn argument(out: &mut String, text: &str) {
     if is_plain(text) { out.push_str(text) } else { quoted(out, text, true) }
 }
 
+/// Appends the words of a command line, and ends the line.
+pub(super) fn arguments(out: &mut String, words: &[String]) {
+    for (at, text) in words.iter().enumerate() {
+        if at > 0 {
+            out.push(' ');
+        }
+        argument(out, text);
+    }
+    out.push('\n');
+}
+
 /// Appends an assignment for `Environment=`.
 pub fn assignment(out: &mut String, name: &str, value: &str) {
     if value.is_empty() || is_plain(value) {
