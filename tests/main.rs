@@ -17,6 +17,7 @@ mod bad_input;
 mod bases;
 mod builders;
 mod cache;
+mod clouds;
 mod commands;
 mod compose;
 mod containers;

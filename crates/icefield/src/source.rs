@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use icefield_infra::Infrastructure;
 use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
 use icefield_spec::{Problem, Spec};
 
@@ -34,6 +35,8 @@ pub(crate) struct Source {
 pub(crate) struct Evaluated {
     /// The spec.
     pub(crate) spec: Spec,
+    /// The clouds, the Kubernetes machines and the Windows machines.
+    pub(crate) infrastructure: Infrastructure,
     /// Every file that was read.
     pub(crate) files: Vec<PathBuf>,
 }
@@ -110,7 +113,7 @@ impl Source {
         };
         let mut worker = Command::new(crate::own_binary());
         worker.arg("eval-worker");
-        let Evaluation { spec, diagnostics, notes, files, .. } = evaluate_isolated(worker, &request);
+        let Evaluation { spec, infrastructure, diagnostics, notes, files } = evaluate_isolated(worker, &request);
         for note in notes {
             output::print_to_stderr(&format!("{note}\n"));
         }
@@ -124,7 +127,7 @@ impl Source {
         if !text.is_empty() {
             output::print_to_stderr(&format!("{}\n", text.trim_end()));
         }
-        Ok(Ok(Evaluated { spec, files }))
+        Ok(Ok(Evaluated { spec, infrastructure, files }))
     }
 
     /// Evaluates the file. Mistakes are shown on standard error and counted in the returned error.
@@ -173,9 +176,13 @@ impl Source {
         let problems = match serde_json::from_str::<Spec>(&text) {
             Err(error) => Problem::new("", error.to_string()).into(),
             // The servers check it together with the other declarations.
-            Ok(spec) if self.team.is_some() => return Ok(Ok(Evaluated { spec, files })),
+            Ok(spec) if self.team.is_some() => {
+                return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
+            }
             Ok(spec) => match crate::template_worker().check(&spec) {
-                problems if problems.is_empty() => return Ok(Ok(Evaluated { spec, files })),
+                problems if problems.is_empty() => {
+                    return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
+                }
                 problems => problems,
             },
         };

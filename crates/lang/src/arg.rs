@@ -305,11 +305,19 @@ impl<'c, 'v> Arg<'c, 'v> {
 
     /// Reads any value that can be written as JSON.
     pub(crate) fn json(&self) -> Option<Json> {
-        self.json_within(0)
+        self.json_within(0, &|_| None)
     }
 
-    fn json_within(&self, depth: usize) -> Option<Json> {
+    /// Reads a value like [`Self::json`]. `special` gives the text for values that are not JSON themselves.
+    pub(crate) fn json_with(&self, special: &impl Fn(&Arg<'_, 'v>) -> Option<Option<String>>) -> Option<Json> {
+        self.json_within(0, special)
+    }
+
+    fn json_within(&self, depth: usize, special: &impl Fn(&Arg<'_, 'v>) -> Option<Option<String>>) -> Option<Json> {
         let value = self.value;
+        if let Some(text) = special(self) {
+            return text.map(Json::String);
+        }
         if depth > Self::MAX_DEPTH {
             return self.refuse(format!("{} nests too deeply", self.what()), None);
         }
@@ -330,10 +338,10 @@ impl<'c, 'v> Arg<'c, 'v> {
             return Some(Json::String(text.to_owned()));
         }
         if self.is_list() {
-            return self.items(|item| item.json_within(depth + 1)).map(Json::Array);
+            return self.items(|item| item.json_within(depth + 1, special)).map(Json::Array);
         }
         if DictRef::from_value(value).is_some() {
-            let entries = self.entries(|_, entry| entry.json_within(depth + 1))?;
+            let entries = self.entries(|_, entry| entry.json_within(depth + 1, special))?;
             return Some(Json::Object(entries.into_iter().collect::<Map<_, _>>()));
         }
         self.mismatch("text, a number, True, False, None, a list or a dictionary", None)

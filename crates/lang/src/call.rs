@@ -10,6 +10,7 @@ use crate::arg::Arg;
 use crate::call_site::{CallSite, Location, Step};
 use crate::docs::{FunctionDoc, ParameterDoc};
 use crate::functions::{Function, Outcome, SERVICE};
+use crate::reference::ReferenceValue;
 use crate::report::Report;
 use crate::session::Session;
 use crate::value::{ComponentRef, Extra, Placeholder};
@@ -56,6 +57,10 @@ pub(crate) fn invoke<'v>(
         Outcome::Fraction(number) => heap.alloc(number),
         Outcome::Flag(flag) => Value::new_bool(flag),
         Outcome::Given(value) => value,
+        Outcome::Reference(reference) => {
+            call.session.has_references.set(true);
+            ReferenceValue::alloc(&reference, heap)
+        }
         Outcome::Component(component) => {
             let number = call.session.store(component, Rc::clone(&call.site));
             heap.alloc(ComponentRef { number, function: function.number() })
@@ -126,6 +131,22 @@ impl<'c, 'v> Call<'c, 'v> {
         };
         let report = Report::new(self.location(Step::Named(name.into())), format!("unknown argument {name:?}"));
         self.session.report(report.label(format!("{}() has no such argument", self.doc.name)).help(help));
+    }
+
+    /// Reports the parameter `name` if it has no value. This is for parameters that only some calls need.
+    pub(crate) fn require(&mut self, name: &'static str) {
+        let parameter = self.doc.parameters.iter().find(|parameter| parameter.name == name);
+        if let Some(parameter) = parameter.filter(|_| !self.has(name)) {
+            self.broken.push(name);
+            if !self.has_extra_positional {
+                self.report_missing(parameter);
+            }
+        }
+    }
+
+    /// True if the parameter `name` has a value other than `None`.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.given(name).is_some_and(|value| !value.is_none())
     }
 
     fn report_missing(&self, parameter: &ParameterDoc) {

@@ -1,3 +1,4 @@
+use icefield_infra::{CloudMachine, KubernetesRole, Wsl};
 use icefield_spec::{
     Acme, Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint,
     Image, Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy, RouteAction,
@@ -48,6 +49,10 @@ pub(crate) enum Component {
     Answer(RouteAction),
     Auth(RouteAuth),
     Acme(Acme),
+    Cloud(Box<CloudMachine>),
+    Wsl(Wsl),
+    /// The part that a pool plays in Kubernetes, and the base that a control plane begins with.
+    Kubernetes(KubernetesRole, Option<Name>),
     Auto(Box<crate::functions::auto::Auto>),
 }
 

@@ -7,6 +7,7 @@ use crate::call::Call;
 use crate::call_site::{CallSite, Location, Step};
 use crate::functions::mesh::LooseRule;
 use crate::functions::objective::LooseObjective;
+use crate::infrastructure::DeclaredInfrastructure;
 use crate::report::Report;
 
 /// The declarations so far, and the place of each.
@@ -27,6 +28,8 @@ pub(crate) struct Declarations {
     pub(crate) rules: Vec<LooseRule>,
     /// The calls that declared the rules of each service, in their order.
     pub(crate) rule_origins: HashMap<ServiceName, Vec<Origin>>,
+    /// The declarations that are not part of the spec.
+    pub(crate) infrastructure: DeclaredInfrastructure,
     origins: HashMap<(Kind, ServiceName), Origin>,
     /// The fields that are invalid in at least one declaration of a kind. A declaration without a valid name is not in
     /// the spec at all.
@@ -76,6 +79,7 @@ impl Default for Declarations {
             objectives: Vec::new(),
             rules: Vec::new(),
             rule_origins: HashMap::new(),
+            infrastructure: DeclaredInfrastructure::default(),
             origins: HashMap::new(),
             broken: HashSet::new(),
             count: 0,

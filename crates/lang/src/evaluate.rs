@@ -1,11 +1,14 @@
 use std::collections::BTreeMap;
 
+use icefield_infra::Infrastructure;
 use icefield_spec::{Spec, nearest};
 use serde::{Deserialize, Serialize};
 
 use crate::blame::blame;
+use crate::declarations::Declarations;
 use crate::functions::mesh::complete_mesh;
 use crate::functions::objective::attach_objectives;
+use crate::infrastructure::check_infrastructure;
 use crate::module::Modules;
 use crate::session::Session;
 use crate::team::left_out;
@@ -17,6 +20,8 @@ use crate::{Diagnostic, Level, Limits, Loader, TeamContext};
 pub struct Evaluation {
     /// The spec, if there were no errors.
     pub spec: Option<Spec>,
+    /// The clouds, the Kubernetes machines and the Windows machines. It is empty without a spec, and for the file of a team.
+    pub infrastructure: Infrastructure,
     /// All messages to the author, sorted by file (in the order they were read) and line.
     pub diagnostics: Vec<Diagnostic>,
     /// The lines that the files printed.
@@ -28,7 +33,13 @@ pub struct Evaluation {
 impl Evaluation {
     /// Creates a failed evaluation with a single diagnostic.
     pub(crate) fn failed(root: &str, diagnostic: Diagnostic) -> Self {
-        Self { spec: None, diagnostics: vec![diagnostic], notes: Vec::new(), files: vec![root.to_owned()] }
+        Self {
+            spec: None,
+            infrastructure: Infrastructure::default(),
+            diagnostics: vec![diagnostic],
+            notes: Vec::new(),
+            files: vec![root.to_owned()],
+        }
     }
 }
 
@@ -78,20 +89,22 @@ pub(crate) fn evaluate_for(
     if dropped > 0 {
         diagnostics.push(Diagnostic::error(format!("and {dropped} more errors")));
     }
-    let mut spec = session.declarations.take().spec;
+    let Declarations { mut spec, infrastructure, .. } = session.declarations.take();
     if let Some(team) = team {
-        session.notes.borrow_mut().extend(left_out(&spec));
+        session.notes.borrow_mut().extend(left_out(&spec, &infrastructure.all));
         spec = team.own(spec);
     }
     let good = whole && !diagnostics.iter().any(Diagnostic::is_error);
-    Evaluation { spec: good.then_some(spec), diagnostics, notes: session.notes.take(), files }
+    let infrastructure = if good && team.is_none() { infrastructure.all } else { Infrastructure::default() };
+    Evaluation { spec: good.then_some(spec), infrastructure, diagnostics, notes: session.notes.take(), files }
 }
 
 /// Reports mistakes in the spec as a whole.
 fn validate(session: &Session<'_>, root: &str) {
-    session.declarations.borrow_mut().incomplete = !session.diagnostics.borrow().is_empty();
+    session.declarations.borrow_mut().incomplete = session.diagnostics.borrow().iter().any(Diagnostic::is_error);
     attach_objectives(session);
     complete_mesh(session);
+    check_infrastructure(session);
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
         let message = format!("{root} does not name the cluster");

@@ -3,6 +3,7 @@
 
 pub(crate) mod auto;
 mod base;
+mod cloud;
 mod cluster;
 mod condition;
 mod container;
@@ -10,6 +11,7 @@ mod file;
 mod gateway;
 mod health;
 mod job;
+mod kubernetes;
 mod log_sink;
 mod machine;
 pub(crate) mod mesh;
@@ -31,6 +33,7 @@ mod secret;
 mod service;
 mod steering;
 mod telemetry;
+mod terraform;
 mod unit;
 mod update;
 mod var;
@@ -59,6 +62,8 @@ pub(crate) enum Outcome<'v> {
     Flag(bool),
     /// One of the call's own arguments.
     Given(Value<'v>),
+    /// A value that only Terraform will know.
+    Reference(icefield_infra::Reference),
     /// No valid value. The reason has been reported.
     Invalid,
 }
@@ -151,5 +156,22 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &base::NTP,
     &module::NIX_FILE,
     &module::NIX_TEXT,
+    &cloud::HETZNER,
+    &cloud::AWS,
+    &cloud::GCP,
+    &cloud::AZURE,
+    &cloud::PROXMOX,
+    &cloud::TERRAFORM_MACHINE,
+    &terraform::TERRAFORM,
+    &terraform::TERRAFORM_DATA,
+    &terraform::TERRAFORM_OUTPUT,
+    &terraform::TERRAFORM_BACKEND,
+    &terraform::PROVIDER,
+    &terraform::EACH_MACHINE,
+    &terraform::MACHINES,
+    &terraform::PORT_OF,
+    &kubernetes::KUBERNETES,
+    &kubernetes::CONTROL_PLANE,
+    &machine::WSL,
     &var::VAR,
 ];

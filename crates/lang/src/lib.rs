@@ -25,6 +25,7 @@
 //! | `call`, `arg` | a call of a function, and its arguments read as types |
 //! | `call_site`, `source` | the places of calls and of their arguments in the text |
 //! | `blame`, `clue` | the way from a problem of the spec to the text that caused it |
+//! | `infrastructure`, `reference` | the declarations beside the spec, and values that only Terraform will know |
 //! | `diagnostic`, `render` | messages to the author, and their formatting |
 //! | `watch` | the place where a file is busy when it hits a limit |
 //! | `isolated`, `worker`, `folder` | the separate process, and access to the file system |
@@ -44,6 +45,7 @@ mod evaluate;
 mod failure;
 mod folder;
 mod functions;
+mod infrastructure;
 mod isolated;
 mod limits;
 mod loaded;
@@ -51,6 +53,7 @@ mod loader;
 mod module;
 mod names;
 mod nesting;
+mod reference;
 mod render;
 mod report;
 mod resume;

@@ -33,6 +33,8 @@ pub(crate) struct Session<'a> {
     pub(crate) steps: Cell<u64>,
     /// True if a limit was hit, so that nothing more may run.
     pub(crate) exhausted: Cell<bool>,
+    /// True once a file has made a reference for Terraform.
+    pub(crate) has_references: Cell<bool>,
     /// The record of the current statement, if it is needed.
     pub(crate) watch: Option<Rc<Watch>>,
     components: RefCell<Vec<(Component, Rc<CallSite>)>>,
@@ -56,6 +58,7 @@ impl<'a> Session<'a> {
             read_vars: RefCell::default(),
             steps: Cell::new(0),
             exhausted: Cell::new(false),
+            has_references: Cell::new(false),
             watch: None,
             components: RefCell::default(),
         }

@@ -1,3 +1,4 @@
+use icefield_infra::Infrastructure;
 use icefield_spec::{DeclarationName, Name, Spec};
 use serde::{Deserialize, Serialize};
 
@@ -27,16 +28,17 @@ impl TeamContext {
 
 /// Returns a note about the declarations in a team's file that only the fleet's may have. They are no mistake: with them, the
 /// same file runs under `icefield dev`.
-pub(crate) fn left_out(file: &Spec) -> Option<String> {
+pub(crate) fn left_out(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [
         ("node()", !file.nodes.is_empty()),
-        ("pool()", !file.pools.is_empty()),
+        ("pool()", !file.pools.is_empty() || !infrastructure.kubernetes.is_empty()),
         ("base()", !file.bases.is_empty()),
         ("namespace()", !file.namespaces.is_empty()),
         ("placement()", file.policy != Default::default()),
         ("push()", file.push.is_some()),
         ("telemetry()", file.telemetry.is_some()),
         ("mesh()", file.mesh.is_some()),
+        ("terraform()", infrastructure.uses_terraform()),
     ];
     let kinds: Vec<&str> = kinds.into_iter().filter_map(|(kind, is_there)| is_there.then_some(kind)).collect();
     (!kinds.is_empty()).then(|| format!("left out, because the fleet declares them: {}", kinds.join(", ")))

@@ -65,7 +65,7 @@ fn every_parameter_takes_what_it_says_it_takes() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {
                 ("pool", "count") => false,
-                ("base", "root") | ("gateway", "namespace") => true,
+                ("base", "root") | ("gateway", "namespace") | ("pool", "join") => true,
                 _ => excluded.contains(&name),
             };
             let given = function.parameters.iter().filter(|parameter| !is_excluded(parameter.name));
@@ -84,9 +84,9 @@ fn every_default_means_the_same_as_nothing() {
         let with = |defaults: bool| {
             let arguments = function.parameters.iter().filter_map(|parameter| match parameter.default {
                 None => Some(format!("{} = {}", parameter.name, parameter.kind)),
-                // Without `run`, the call only refers to a job.
-                Some(_) if (function.name, parameter.name) == ("job", "run") => {
-                    Some(format!("run = {}", parameter.kind))
+                // Without `run`, the call only refers to a job. Without a cloud, a pool needs its size.
+                Some(_) if matches!((function.name, parameter.name), ("job", "run") | ("pool", "cpu" | "memory")) => {
+                    Some(format!("{} = {}", parameter.name, parameter.kind))
                 }
                 Some(default) if defaults && default != "…" => Some(format!("{} = {default}", parameter.name)),
                 Some(_) => None,

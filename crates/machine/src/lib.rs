@@ -9,12 +9,16 @@
 //! | [`boot`] | each machine | finds the seed, sets the machine up by it, and joins the cluster |
 //! | [`local`] | the operator's computer | virtual machines in QEMU, and their network |
 //! | [`install`] | the operator's computer | installs and upgrades the program on an ordinary Linux, here or by SSH |
+//! | [`terraform`] | the operator's computer | runs OpenTofu or Terraform, and reads its plans |
+//! | [`kubernetes`] | the operator's computer | the authority of a declared Kubernetes cluster, and its nodes |
 //!
 //! NixOS images are built by `icefield-nix`. This crate knows nothing of Nix, of the servers' state, or of what an agent does.
 
 pub mod boot;
 pub mod image;
 pub mod install;
+pub mod kubernetes;
 pub mod local;
 pub mod seed;
 mod system;
+pub mod terraform;

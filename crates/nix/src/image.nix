@@ -42,6 +42,9 @@ in
       ExecStart = "${package}/bin/icefield machine join -- --systemd system";
       Restart = "always";
       RestartSec = "1s";
+      # A machine of Kubernetes runs no agent.
+      SuccessExitStatus = 6;
+      RestartPreventExitStatus = 6;
       StateDirectory = "icefield";
       StateDirectoryMode = "0711";
       LimitCORE = "0:infinity";

@@ -1,5 +1,6 @@
 //! One pool of thousands of machines: its image, its seeds, and the way from a machine's start to a ready node.
 
+mod clouds;
 mod seeds;
 
 use std::fs;
@@ -12,6 +13,7 @@ use clap::Args;
 use icefield_api::NodeState;
 use serde::Serialize;
 
+use self::clouds::CloudFigures;
 use self::seeds::Throughput;
 use crate::dev_cluster::binary;
 use crate::figure::TimeStatistics;
@@ -30,6 +32,9 @@ pub(crate) struct MachinesArguments {
     /// Also boot one virtual machine from this root file system, which needs root and QEMU
     #[arg(long, value_name = "FILE")]
     root: Option<PathBuf>,
+    /// Also plan and make the pool with this program: tofu or terraform
+    #[arg(long, value_name = "PROGRAM")]
+    terraform: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize)]
@@ -47,6 +52,8 @@ pub(crate) struct Machines {
     join: TimeStatistics,
     /// The seconds for building the image of `--root`, and from switching its machine on until its node is ready. They have no goal.
     image_and_boot_seconds: Option<[f64; 2]>,
+    /// The same pool in a cloud. Absent without `--terraform`.
+    cloud: Option<CloudFigures>,
     machine: Machine,
 }
 
@@ -95,6 +102,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
         boots,
         join: TimeStatistics::new(Duration::from_secs(2), times),
         image_and_boot_seconds: arguments.root.as_deref().map(|root| boot(common, root)).transpose()?,
+        cloud: arguments.terraform.as_deref().map(|program| clouds::measure(common, program, count)).transpose()?,
         machine: Machine::this(),
     })
 }

@@ -5,7 +5,7 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
 use crate::render::count;
-use crate::source::Source;
+use crate::source::{Evaluated, Source};
 
 /// Checks a file for mistakes, and says what it declares
 ///
@@ -20,7 +20,7 @@ pub(crate) struct CheckArgs {
 
 pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
     let source = Source::find(&arguments.source)?;
-    let spec = source.load()?.spec;
+    let Evaluated { spec, infrastructure, .. } = source.load()?;
     // Only a warning: priorities that are in force already are allowed, and only a cluster knows those.
     for problem in spec.excessive_priorities(None).iter() {
         let head = style("warning:").for_stderr().yellow().bold();
@@ -33,8 +33,13 @@ pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
         let spec = spec.resolve();
         let daemons = spec.services.values().filter(|service| service.daemon).count() as u64;
         let daemons = if daemons > 0 { format!(" and {}", count(daemons, "daemon")) } else { String::new() };
+        let machines: u64 = infrastructure.kubernetes.values().map(|pool| u64::from(pool.count)).sum();
+        let others = [(machines, "Kubernetes machine"), (infrastructure.resources.len() as u64, "Terraform resource")];
+        let others = others
+            .map(|(number, noun)| if number > 0 { format!(", {}", count(number, noun)) } else { String::new() })
+            .concat();
         output::line(&format!(
-            "{}: cluster {}, {}, {} with {}{daemons}; revision {}",
+            "{}: cluster {}, {}, {} with {}{daemons}{others}; revision {}",
             source.path().display(),
             spec.cluster,
             count(spec.node_count(), "node"),

@@ -7,10 +7,12 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
 use icefield_emit::{Emitter, EnvoyGateway, File, Target};
+use icefield_infra::{Infrastructure, Layout};
+use icefield_machine::install::AGENT_PORT;
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
-use icefield_spec::{Mesh, ResolvedSpec, ServiceName, Spec};
+use icefield_spec::{Mesh, NixModule, ResolvedSpec, ServiceName, Spec};
 
 use crate::args::SourceArgs;
 use crate::artefacts::Artefacts;
@@ -18,9 +20,9 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
 use crate::render::count;
-use crate::source::Source;
+use crate::source::{Evaluated, Source};
 
-/// Writes files that configure the nodes, or the monitoring
+/// Writes files that configure nodes, clouds or monitoring
 ///
 /// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
 /// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
@@ -50,12 +52,32 @@ const MONITORING: [(&str, &str, Monitoring); 3] = [
     ("grafana", "Dashboards for the cluster, its services and its objectives", grafana_dashboards),
 ];
 
+/// Returns the files that the declarations beside a spec give.
+type MachineFiles = fn(&Spec, &Infrastructure) -> Vec<NamedText>;
+
+/// The formats for machines, each with its name, its summary, and the functions that it is for.
+const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
+    (
+        "terraform",
+        "The machines and other resources of clouds, for OpenTofu or Terraform",
+        |spec, all| if all.uses_terraform() { Layout::new(spec, all).files() } else { Vec::new() },
+        "terraform() and no pool in a cloud",
+    ),
+    (
+        "wsl",
+        "A script and the settings of WSL 2 for each Windows machine",
+        |spec, all| all.wsl_files(spec, &[AGENT_PORT, AGENT_PORT + 1]),
+        "machine = wsl()",
+    ),
+];
+
 const ENVOY: &str = "envoy";
 
 #[derive(Debug, Clone, Copy)]
 enum CompileFormat {
     Nodes(Target),
     Monitoring(Monitoring),
+    Machines(MachineFiles, &'static str),
     Envoy,
 }
 
@@ -63,7 +85,11 @@ fn formats() -> impl TypedValueParser<Value = CompileFormat> {
     let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
     let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
     let envoy = PossibleValue::new(ENVOY).help("A configuration of Envoy for each gateway");
-    PossibleValuesParser::new(nodes.into_iter().chain([envoy]).chain(monitoring)).try_map(|name| {
+    let machines = MACHINES.map(|(name, summary, ..)| PossibleValue::new(name).help(summary));
+    PossibleValuesParser::new(nodes.into_iter().chain(machines).chain([envoy]).chain(monitoring)).try_map(|name| {
+        if let Some((.., files, function)) = MACHINES.iter().find(|(own, ..)| *own == name) {
+            return Ok(CompileFormat::Machines(*files, function));
+        }
         match MONITORING.iter().find(|(own, ..)| *own == name) {
             Some((.., files)) => Ok(CompileFormat::Monitoring(*files)),
             None if name == ENVOY => Ok(CompileFormat::Envoy),
@@ -79,10 +105,14 @@ pub(super) fn targets() -> impl TypedValueParser<Value = Target> {
 
 pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     let start = Instant::now();
-    let spec = Source::find(&arguments.source)?.load()?.spec.resolve();
+    let Evaluated { spec, infrastructure, .. } = Source::find(&arguments.source)?.load()?;
+    let spec = spec.resolve();
     let target = match arguments.target {
         CompileFormat::Nodes(target) => target,
         CompileFormat::Monitoring(files) => return write_texts(files(&spec), &arguments.out, "slo()").map(|()| 0),
+        CompileFormat::Machines(files, function) => {
+            return write_texts(files(&spec, &infrastructure), &arguments.out, function).map(|()| 0);
+        }
         CompileFormat::Envoy => return write_envoy(&spec, arguments).map(|()| 0),
     };
     let (spec, left_out) = without_proxies(&spec);
@@ -95,6 +125,10 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     let emitter = Emitter::new(target, &spec, &plans).map_err(inexpressible)?;
     let mut artefacts = Artefacts::open(&arguments.out)?;
     artefacts.write(emitter.shared().map_err(inexpressible)?)?;
+    for (name, pool) in infrastructure.kubernetes.iter().filter(|_| target == Target::Nix) {
+        let file = |module: NixModule| File { path: format!("kubernetes/{name}/{}", module.name), text: module.text };
+        artefacts.write(pool.modules().into_iter().map(file).collect())?;
+    }
     // More threads than cores would only wait for the same disk.
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let share = plans.len().div_ceil(threads).max(1);
@@ -121,11 +155,11 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
         joined.collect::<Result<Vec<_>, _>>()
     })?;
     written.into_iter().for_each(|paths| artefacts.add(paths));
-    let count = artefacts.finish()?;
+    let files = artefacts.finish()?;
     output::line(&format!(
-        "wrote {count} files for {} nodes and {} replicas to {} in {:.2} s",
-        plans.len(),
-        placement.len(),
+        "wrote {files} files for {} and {} to {} in {:.2} s",
+        count(plans.len() as u64, "node"),
+        count(placement.len() as u64, "replica"),
         arguments.out.display(),
         start.elapsed().as_secs_f64(),
     ))?;

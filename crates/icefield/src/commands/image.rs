@@ -10,7 +10,7 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
 use crate::pool_image::{ImageOptions, ImageOrigin, PoolImage};
-use crate::source::Source;
+use crate::source::{Evaluated, Source};
 
 /// Builds the image that all machines of a pool boot
 ///
@@ -57,7 +57,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, Co
     let source = Source::find(source)?;
     let mut options = options.clone();
     options.build = options.build.on(builders, cluster)?;
-    let image = options.get(&source.load()?.spec, source.folder(), pool, *format)?;
+    let Evaluated { spec, infrastructure, .. } = source.load()?;
+    let spec = infrastructure.image_spec(&spec, pool).unwrap_or(spec);
+    let image = options.get(&spec, source.folder(), pool, *format)?;
     let files = format.disk.map_or_else(|| vec!["kernel", "initrd", "cmdline"], |disk| vec![disk]);
     if json.json {
         output::json(&ImageJson { schema: 1, image: &image, files: &files })?;

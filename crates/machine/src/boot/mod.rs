@@ -7,6 +7,7 @@ mod address;
 mod clock;
 mod course;
 mod facts;
+mod kubeadm;
 mod setup;
 mod source;
 
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::clock::ClockCheck;
 use self::course::{Course, Membership};
+use self::kubeadm::KubeadmRun;
 use self::source::SeedSources;
 use crate::seed::Seed;
 use crate::system::{Failing as _, now, read_small};
@@ -53,6 +55,20 @@ pub struct Booted {
     pub is_new: bool,
     /// The check that must go on beside the agent, because the clock is wrong and no server has told the time yet.
     pub clock: Option<ClockCheck>,
+}
+
+/// The cluster that a machine belongs to after its boot.
+#[derive(Debug, Clone)]
+pub enum Belonging {
+    /// It is a node, and its agent must be started.
+    Icefield(Booted),
+    /// It serves Kubernetes under this name, and needs nothing more of Icefield.
+    Kubernetes(Name),
+}
+
+impl Belonging {
+    /// The exit code with which the unit of an image ends for good on a Kubernetes machine.
+    pub const NO_AGENT: u8 = 6;
 }
 
 /// The reason why a machine is not a node yet.
@@ -100,9 +116,23 @@ impl Boot {
     ///
     /// # Errors
     /// One of them is not possible yet.
-    pub async fn attempt(&self) -> Result<Booted, BootError> {
+    pub async fn attempt(&self) -> Result<Belonging, BootError> {
         let sources = SeedSources::of(self);
         let seed = sources.find().await?;
+        let Some((kubernetes, node)) = seed.kubernetes.as_ref().zip(seed.node.as_ref()) else {
+            return self.become_node(&sources, seed).await.map(Belonging::Icefield);
+        };
+        if self.sets_up {
+            setup::before_joining(&seed)?;
+        }
+        let address = self.address.or(seed.network.as_ref().map(|network| network.address.addr()));
+        if (KubeadmRun { seed: &seed, kubernetes, node, address }).once(&self.data)? {
+            sources.spend(&seed).await?;
+        }
+        Ok(Belonging::Kubernetes(node.clone()))
+    }
+
+    async fn become_node(&self, sources: &SeedSources, seed: Seed) -> Result<Booted, BootError> {
         let token = seed.join_token().map_err(io::Error::other)?;
         self.finish_replacing()?;
         let before = self.record();

@@ -110,7 +110,10 @@ impl Unit {
             Self::AGENT,
             "After=network.target cloud-config.target",
             &format!("{PROGRAM} machine join"),
-            AGENT_SETTINGS,
+            &format!(
+                "{AGENT_SETTINGS}# A machine of Kubernetes runs no agent.\nSuccessExitStatus={code}\nRestartPreventExitStatus={code}\n",
+                code = crate::boot::Belonging::NO_AGENT
+            ),
         )
     }
 

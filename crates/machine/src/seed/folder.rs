@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 
 use super::Seed;
-use super::nocloud::Delivery;
 use crate::system::{Failing as _, read_small};
 
 /// A folder with seeds, which only its owner can read.
@@ -77,7 +76,7 @@ impl SeedFolder {
                     .write_all(content)
             };
             put(Self::JSON, json.as_bytes())?;
-            put("user-data", seed.nocloud_file("user-data", Delivery::Attached).unwrap_or_default().as_bytes())?;
+            put("user-data", seed.cloud_user_data().as_bytes())?;
             put(Self::VOLUME, &seed.volume()?)?;
             if let Some(url) = url {
                 put("boot-word", format!("{}\n", seed.boot_word(url)).as_bytes())?;

@@ -5,6 +5,7 @@
 
 mod folder;
 mod host_key;
+mod kubernetes;
 mod network;
 mod nocloud;
 mod server;
@@ -19,8 +20,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::folder::SeedFolder;
 pub use self::host_key::{HostKey, authorized_keys};
+pub use self::kubernetes::{ControlPlaneSeed, KubernetesSeed};
 pub use self::network::{Interface, InvalidInterface, Network};
 pub use self::server::serve;
+use crate::kubernetes::BootstrapToken;
 
 /// The name of the credential of systemd that holds a seed.
 pub const CREDENTIAL: &str = "icefield.seed";
@@ -61,6 +64,9 @@ pub struct Seed {
     /// True if the serial console has a root shell without a password.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub console_shell: bool,
+    /// The settings of a machine that serves Kubernetes instead of being a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<KubernetesSeed>,
 }
 
 /// The reason why a text is not a seed. It contains no secret of the text.
@@ -92,18 +98,34 @@ impl Seed {
     /// # Errors
     /// The system has no random numbers.
     pub fn new(node: Option<Name>, servers: Vec<String>, token: &JoinToken) -> io::Result<Self> {
+        Self::with_token(node, servers, token.reveal())
+    }
+
+    /// Creates the seed of a Kubernetes machine, with a new id and a new host key. `endpoint` is `HOST:PORT`.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn for_kubernetes(node: Name, endpoint: &str, token: String, kubernetes: KubernetesSeed) -> io::Result<Self> {
+        Ok(Self {
+            kubernetes: Some(kubernetes),
+            ..Self::with_token(Some(node), vec![format!("https://{endpoint}")], token)?
+        })
+    }
+
+    fn with_token(node: Option<Name>, servers: Vec<String>, token: String) -> io::Result<Self> {
         Ok(Self {
             id: HEXLOWER.encode(&random::<{ Self::ID_BYTES }>()?),
             made: crate::system::now(),
             host_key: node.is_some().then(HostKey::generate).transpose()?,
             node,
             servers,
-            token: token.reveal(),
+            token,
             ends: None,
             network: None,
             zone: None,
             authorized_keys: Vec::new(),
             console_shell: false,
+            kubernetes: None,
         })
     }
 
@@ -114,11 +136,15 @@ impl Seed {
     pub fn parse(json: &[u8]) -> Result<Self, InvalidSeed> {
         let syntax = |error: serde_json::Error| InvalidSeed::Syntax { line: error.line(), column: error.column() };
         let seed: Self = serde_json::from_slice(json).map_err(syntax)?;
-        seed.join_token()?;
+        if seed.kubernetes.is_none() {
+            seed.join_token()?;
+        }
         let is_server = |url: &String| url::Url::parse(url).is_ok_and(|url| url.scheme() == "https");
         let checks = [
             ("id", Self::is_id(&seed.id)),
             ("servers", !seed.servers.is_empty() && seed.servers.iter().all(is_server)),
+            ("token", seed.kubernetes.is_none() || BootstrapToken::is_valid(&seed.token)),
+            ("node", seed.kubernetes.is_none() || seed.node.is_some()),
             ("zone", seed.zone.as_deref().is_none_or(MachineFacts::is_zone)),
             ("authorized-keys", !seed.authorized_keys.iter().any(|key| key.contains(['\n', '\r']))),
         ];
@@ -157,7 +183,7 @@ impl fmt::Debug for Seed {
     }
 }
 
-fn random<const N: usize>() -> io::Result<[u8; N]> {
+pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system has no random numbers"))?;
     Ok(bytes)

@@ -34,6 +34,11 @@ impl Seed {
         })
     }
 
+    /// Returns the user data for a cloud.
+    pub fn cloud_user_data(&self) -> String {
+        self.nocloud_file("user-data", Delivery::Attached).unwrap_or_default()
+    }
+
     fn meta_data(&self) -> Value {
         let mut data = json!({"instance-id": self.instance_id()});
         if let Some(node) = &self.node {

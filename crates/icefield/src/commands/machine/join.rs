@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use icefield_client::JoinError;
-use icefield_machine::boot::{Boot, BootError, Booted, ClockCheck};
+use icefield_machine::boot::{Belonging, Boot, BootError, Booted, ClockCheck};
 use icefield_machine::install::{AGENT_DATA, AGENT_PORT};
 use rustix::fs::OFlags;
 
@@ -30,7 +30,8 @@ const AFTER_REFUSAL: Duration = Duration::from_secs(30);
 ///
 /// It looks for the seed in the credential icefield.seed of systemd, at the URL on the kernel's command line or in the DMI serial
 /// number, and in /etc/icefield/seed.json. It sets the host name, the address, the SSH keys and a clock that is far off. It waits
-/// as long as something is missing, and says what that is in its log and on the console.
+/// as long as something is missing, and says what that is in its log and on the console. With the seed of a Kubernetes machine, it
+/// runs kubeadm instead of an agent, and then exits with 6.
 #[derive(Debug, Args)]
 pub(super) struct JoinArgs {
     /// The file with the seed
@@ -56,11 +57,17 @@ pub(super) struct JoinArgs {
     agent: Vec<OsString>,
 }
 
-pub(super) fn run(arguments: JoinArgs) -> Result<(), CommandError> {
+pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     log_to_stderr();
     let JoinArgs { seed, data, address, port, no_setup, dmi, agent } = arguments;
     let boot = Boot { seed, data, address, sets_up: !no_setup, dmi };
-    let Booted { node, address, servers, is_new, clock } = connect::runtime()?.block_on(until_booted(&boot));
+    let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
+        Belonging::Icefield(booted) => booted,
+        Belonging::Kubernetes(node) => {
+            announce(&boot, &format!("this machine is {node} of Kubernetes"));
+            return Ok(Belonging::NO_AGENT);
+        }
+    };
     if is_new {
         icefield_agent::accept_any_generation(&boot.data)
             .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
@@ -90,7 +97,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<(), CommandError> {
     Err(CommandError::caused_by("the agent cannot start", &error))
 }
 
-async fn until_booted(boot: &Boot) -> Booted {
+async fn until_booted(boot: &Boot) -> Belonging {
     let (mut pause, mut said) = (PAUSES.0, String::new());
     loop {
         let error = match boot.attempt().await {

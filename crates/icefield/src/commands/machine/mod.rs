@@ -1,9 +1,11 @@
 //! Commands for machines that boot from a pool's image: their seeds, and virtual ones on this computer.
 
 mod autoscale;
+mod cloud;
 mod console;
 mod create;
 mod join;
+mod kubernetes;
 mod manage;
 mod reservation;
 mod seed;
@@ -17,7 +19,7 @@ pub(super) use self::seed::server_urls;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 
-/// Boots virtual machines here, and gives machines their identity
+/// Makes machines in clouds or here, and gives them their identity
 ///
 /// All machines of a pool boot the same image (`icefield image build`). Each becomes a particular node by its seed: a name, an
 /// address, a host key and a join token.
@@ -29,6 +31,8 @@ pub(crate) struct MachineArgs {
 
 #[derive(Debug, Subcommand)]
 enum MachineCommand {
+    Plan(cloud::CloudPlanArgs),
+    Apply(cloud::CloudApplyArgs),
     Create(Box<create::CreateArgs>),
     /// Lists the virtual machines on this computer
     List {
@@ -61,6 +65,8 @@ enum MachineCommand {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, CommandError> {
     match arguments.command {
+        MachineCommand::Plan(arguments) => return cloud::plan(cluster, &arguments),
+        MachineCommand::Apply(arguments) => cloud::apply(cluster, &arguments),
         MachineCommand::Create(arguments) => create::run(cluster, &arguments),
         MachineCommand::List { json } => manage::list(json),
         MachineCommand::Console(arguments) => console::run(&arguments),
@@ -70,7 +76,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::Autoscale(arguments) => autoscale::run(cluster, &arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),
-        MachineCommand::Join(arguments) => join::run(arguments),
+        MachineCommand::Join(arguments) => return join::run(arguments),
         MachineCommand::SetClock { check } => join::set_clock(&check),
     }
     .map(|()| 0)

@@ -1,19 +1,22 @@
-use std::net::IpAddr;
-use std::path::PathBuf;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use icefield_api::{NodeStatus, PoolLimit};
 use icefield_client::Client;
+use icefield_infra::Role;
 use icefield_machine::seed::{Interface, Network, Seed, SeedFolder, authorized_keys};
 use icefield_spec::{MachineFacts, Millis, Name};
 use ipnet::IpNet;
 
-use crate::args::ClusterArgs;
+use super::kubernetes::{KubernetesSeeder, infrastructure_folder};
+use crate::args::{ClusterArgs, SourceArgs};
 use crate::command_error::CommandError;
 use crate::commands::join_token::{self, TokenHolder};
 use crate::paint::style;
 use crate::pool_image::find_pool;
 use crate::render::count;
+use crate::source::{Evaluated, Source};
 use crate::{connect, output};
 
 /// Writes the seeds of new machines: name, address, host key and join token
@@ -26,6 +29,12 @@ pub(super) struct SeedArgs {
     /// A pool of the cluster; or one node, whose present machine is then replaced
     #[arg(value_name = "POOL|NODE")]
     name: Name,
+    /// The declaration, for a pool of Kubernetes machines: no cluster of Icefield knows those
+    #[arg(long, conflicts_with_all = ["shared", "valid"])]
+    file: Option<PathBuf>,
+    /// Set the value that var("NAME") has in --file; may be given several times
+    #[arg(short = 'D', long, value_name = "NAME=VALUE", requires = "file")]
+    define: Vec<String>,
     /// The number of machines; by default one for each free name of the pool that has no seed in DIR
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
@@ -90,8 +99,11 @@ struct WantedSeed {
 }
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), CommandError> {
-    let client = connect::require(cluster)?;
     let keys = arguments.keys.read()?;
+    if let Some(file) = &arguments.file {
+        return arguments.write_for_kubernetes(file, &keys);
+    }
+    let client = connect::require(cluster).map_err(|error| error.hint("a pool of Kubernetes machines needs --file"))?;
     let folder = SeedFolder::new(&arguments.out);
     let _lock = folder.lock()?;
     let runtime = connect::runtime()?;
@@ -127,6 +139,49 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
 }
 
 impl SeedArgs {
+    /// Writes a seed for each name of a Kubernetes pool that has none in the folder.
+    fn write_for_kubernetes(&self, file: &Path, keys: &[String]) -> Result<(), CommandError> {
+        let source = SourceArgs { file: file.into(), define: self.define.clone() };
+        let Evaluated { spec, infrastructure, .. } = Source::find(&source)?.load()?;
+        let name = &self.name;
+        let pool = infrastructure.kubernetes.get(name).ok_or_else(|| {
+            CommandError::new(format!("{} has no pool {name} of Kubernetes machines", file.display()))
+                .hint("for nodes of Icefield, leave out --file")
+        })?;
+        let folder = SeedFolder::new(&self.out);
+        let _lock = folder.lock()?;
+        let names = (1..=pool.count).filter_map(|number| Some((number, Name::new(&format!("{name}-{number}")).ok()?)));
+        let free = names.filter(|(_, node)| !folder.has(node.as_str())).take(self.count.unwrap_or(u32::MAX) as usize);
+        let wanted = free.map(|(number, node)| Ok((self.network(&node, number - 1)?, node)));
+        let wanted: Vec<(Option<Network>, Name)> = wanted.collect::<Result<_, CommandError>>()?;
+        if wanted.len() < self.count.unwrap_or(1) as usize {
+            let (seeded, all, out) = (pool.count as usize - wanted.len(), pool.count, self.out.display());
+            return Err(CommandError::new(format!(
+                "{out} has seeds for {seeded} of the {all} machines of pool {name} already"
+            ))
+            .hint("for another seed, delete the folder of that machine"));
+        }
+        let endpoint = pool
+            .endpoint()
+            .to_string()
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|_| infrastructure.role(name) == Role::ControlPlane);
+        if let Some((endpoint, own)) = endpoint.zip(self.address).filter(|(endpoint, own)| endpoint.ip() != own.addr())
+        {
+            let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());
+            output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
+        }
+        let seeder = KubernetesSeeder::new(&infrastructure_folder(&spec.cluster)?, name, pool)?;
+        let (done, seeds) = (style("✓").green(), count(wanted.len() as u64, "seed"));
+        for (network, node) in wanted {
+            let seed =
+                Seed { network, zone: self.zone.clone(), authorized_keys: keys.to_vec(), ..seeder.seed(node.clone())? };
+            folder.write(node.as_str(), &seed, self.url.as_deref())?;
+        }
+        output::line(&format!("{done} {seeds} in {}, for Kubernetes at {}", self.out.display(), pool.endpoint()))
+    }
+
     /// Returns the machines that the token is for, and the seeds.
     async fn choose(
         &self,
@@ -136,7 +191,8 @@ impl SeedArgs {
         let name = &self.name;
         let spec = client.spec().await?;
         let spec = spec.ok_or_else(|| {
-            CommandError::new("the cluster declares no machines yet").hint("`icefield apply FILE` comes first")
+            CommandError::new("the cluster declares no machines yet")
+                .hint("`icefield apply FILE` comes first; a pool of Kubernetes machines needs --file instead")
         })?;
         let is_node = !spec.pools.contains_key(name) && spec.fleet_node(name.as_str()).is_some();
         if (is_node || self.shared) && folder.has(name.as_str()) {

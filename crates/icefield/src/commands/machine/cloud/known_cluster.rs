@@ -1,0 +1,51 @@
+//! The cluster that the machines of a state were made for.
+//!
+//! In any other cluster they are no nodes, so they would look as if they had never joined, and be destroyed without a drain.
+
+use std::path::{Path, PathBuf};
+
+use icefield_client::{Client, write_secret};
+use icefield_pki::Fingerprint;
+use serde::{Deserialize, Serialize};
+
+use crate::command_error::CommandError;
+use crate::commands::machine::server_urls;
+
+/// The marks of a cluster. Its authority is rotated and its servers move, but not both between two commands.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct KnownCluster {
+    authority: Fingerprint,
+    pub(super) servers: Vec<String>,
+}
+
+impl KnownCluster {
+    fn path(folder: &Path) -> PathBuf {
+        folder.join("cluster.json")
+    }
+
+    /// Returns true if `folder` remembers a cluster.
+    pub(super) fn is_in(folder: &Path) -> bool {
+        Self::path(folder).exists()
+    }
+
+    /// Asks a cluster for its marks. Fails if `folder` remembers another one.
+    pub(super) async fn recognise(client: &Client, folder: &Path) -> Result<Self, CommandError> {
+        let now = Self { servers: server_urls(client).await?, authority: client.trust().await?.signer };
+        let path = Self::path(folder);
+        let Some(known) = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok()) else {
+            return Ok(now);
+        };
+        if known.authority != now.authority && !known.servers.iter().any(|server| now.servers.contains(server)) {
+            let (then, now) = (known.servers.join(", "), now.servers.join(", "));
+            return Err(CommandError::new(format!(
+                "the machines were made for the cluster at {then}, and this is the one at {now}"
+            ))
+            .hint(format!("log in to that one; if it is gone for good, delete {}", path.display())));
+        }
+        now.remember(folder).map(|()| now)
+    }
+
+    pub(super) fn remember(&self, folder: &Path) -> Result<(), CommandError> {
+        Ok(write_secret(&Self::path(folder), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
+    }
+}

@@ -1,0 +1,319 @@
+//! The mistakes that can be found without a cloud.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_spec::{Name, Spec, nearest};
+use serde_json::Value;
+
+use crate::catalog::{BUILT_IN, KnownProvider, TypeSchema};
+use crate::graph::{Block, Graph};
+use crate::reference::{has_damaged_reference, references, references_in, texts};
+use crate::terraform::{EACH, GROUP, STATE_SIZE, fixed_port};
+use crate::{Address, Backend, Cloud, Infrastructure, Reference, Role, Settings, Target};
+
+/// The most bytes of settings in all files together.
+const MOST_BYTES: usize = 128 << 20;
+
+/// A declaration, by its place in the [`Infrastructure`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Subject {
+    /// A resource or a data source.
+    Resource(usize),
+    /// A provider.
+    Provider(usize),
+    /// An output.
+    Output(usize),
+    /// The backend.
+    Backend,
+    /// A pool.
+    Pool(Name),
+}
+
+/// A mistake in the infrastructure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mistake {
+    /// The declaration that has it.
+    pub subject: Subject,
+    /// The setting at fault.
+    pub key: Option<String>,
+    /// The description. It holds no credential.
+    pub message: String,
+    /// Advice.
+    pub help: Option<String>,
+}
+
+impl Mistake {
+    pub(crate) fn new(subject: Subject, message: impl Into<String>) -> Self {
+        Self { subject, key: None, message: message.into(), help: None }
+    }
+
+    pub(crate) fn at(self, key: Option<&str>) -> Self {
+        Self { key: key.map(Into::into), ..self }
+    }
+
+    pub(crate) fn help(self, help: impl Into<String>) -> Self {
+        Self { help: Some(help.into()), ..self }
+    }
+}
+
+struct Checker<'a> {
+    spec: &'a Spec,
+    infrastructure: &'a Infrastructure,
+    graph: &'a Graph,
+    mistakes: Vec<Mistake>,
+}
+
+impl Infrastructure {
+    /// The number of mistakes after which the search for more ends.
+    const MOST_MISTAKES: usize = 100;
+
+    /// Returns the mistakes. `spec` is that of the same file.
+    pub fn check(&self, spec: &Spec) -> Vec<Mistake> {
+        let mut mistakes = Vec::new();
+        let graph = Graph::new(&spec.cluster, self, &mut mistakes);
+        self.check_kubernetes(spec, &mut mistakes);
+        let mut checker = Checker { spec, infrastructure: self, graph: &graph, mistakes };
+        let mut bytes = 0;
+        for (address, block) in &graph.blocks {
+            checker.block(address, block);
+            let copies = block.pool.as_ref().map_or(1, |pool| self.pools[pool].count.div_ceil(GROUP) as usize);
+            bytes += copies * (Value::from(block.settings.clone()).to_string().len() + 1_000);
+            if bytes > MOST_BYTES {
+                let message = format!("with this, the files for Terraform have more than {} MiB", MOST_BYTES >> 20);
+                checker.mistakes.push(Mistake::new(block.subject.clone(), message));
+            }
+            if bytes > MOST_BYTES || checker.mistakes.len() >= Self::MOST_MISTAKES {
+                break;
+            }
+        }
+        checker.providers();
+        checker.outputs();
+        self.backend.iter().for_each(|backend| checker.backend(backend));
+        checker.mistakes
+    }
+}
+
+impl Checker<'_> {
+    fn block(&mut self, address: &Address, block: &Block) {
+        let mistake = |message: String| Mistake::new(block.subject.clone(), message);
+        let mut reserved = Role::ALL.map(Role::prefix).into_iter().chain([EACH]);
+        if let Subject::Resource(_) = block.subject
+            && let Some(word) = reserved.find(|word| address.name.starts_with(&format!("{word}_")))
+        {
+            self.mistakes.push(mistake(format!("names that begin with {word}_ are those of machines")));
+        }
+        self.kind(address, block);
+        for key in ["count", "for_each"].into_iter().filter(|key| block.settings.contains_key(*key)) {
+            let help = "write a loop around the call, or refer to each_machine() for one resource for each machine";
+            self.mistakes.push(mistake(format!("{key} is not for settings")).at(Some(key)).help(help));
+        }
+        self.credentials(&block.subject, &block.settings);
+        for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_damaged_reference)) {
+            self.mistakes.push(damaged(&block.subject).at(Some(key)));
+        }
+        for (key, reference) in block.references() {
+            let is_own = block.is_part && matches!(reference.target, Target::EachMachine(_));
+            let found = match reference.is_user_data() && !is_own {
+                true => {
+                    Some(mistake("only a machine itself can have its user data, because that holds its token".into()))
+                }
+                false => self.reference(&block.subject, &reference),
+            };
+            self.mistakes.extend(found.map(|found| found.at(Some(key))));
+        }
+        if let Subject::Pool(pool) = &block.subject
+            && let Cloud::Other { .. } = self.infrastructure.pools[pool].machine.cloud
+            && !block.references().any(|(_, reference)| reference.is_user_data())
+        {
+            let help =
+                format!("give it to the setting for cloud-init: \"user_data\": each_machine(\"{pool}\").user_data");
+            self.mistakes.push(mistake("these machines get no seed, so they could never join".into()).help(help));
+        }
+    }
+
+    /// Checks the type of a resource, and the arguments that the type requires.
+    fn kind(&mut self, address: &Address, block: &Block) {
+        let (name, kind) = (address.provider(), &address.kind);
+        let mistake = |message: String| Mistake::new(block.subject.clone(), message);
+        let mut declared = self.infrastructure.providers.iter().filter(|provider| provider.name == name).peekable();
+        let Some(known) = KnownProvider::named(name) else {
+            if declared.peek().is_none() && name != BUILT_IN {
+                let help = match nearest(name, KnownProvider::all().iter().map(|provider| provider.name)) {
+                    Some(near) => format!("did you mean {near}{}?", &kind[name.len()..]),
+                    None => format!("declare it: provider(\"{name}\", source = \"OWNER/{name}\")"),
+                };
+                self.mistakes
+                    .push(mistake(format!("{kind} is of the provider {name}, which is not declared")).help(help));
+            }
+            return;
+        };
+        // Another version has other types. Terraform itself checks those.
+        if declared.any(|provider| provider.version.is_some() || provider.source.is_some()) {
+            return;
+        }
+        match known.schema(address) {
+            Some(TypeSchema::Missing(near)) => {
+                let what = if address.is_data { "data source" } else { "resource" };
+                let help = near.map_or_else(
+                    || format!("if another version has it, name that: provider(\"{name}\", version = \"…\")"),
+                    |near| format!("did you mean {near}?"),
+                );
+                let message =
+                    format!("the provider {name} {} has no {what} {kind}", known.version.trim_start_matches("~> "));
+                self.mistakes.push(mistake(message).help(help));
+            }
+            Some(TypeSchema::Requires(mut required)) => {
+                required.retain(|key| block.settings.get(*key).is_none_or(Value::is_null));
+                if !required.is_empty() {
+                    self.mistakes.push(mistake(format!("{kind} needs {}", required.join(", "))));
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn reference(&self, subject: &Subject, reference: &Reference) -> Option<Mistake> {
+        let mistake = |message: String| Mistake::new(subject.clone(), message);
+        match &reference.target {
+            Target::Resource(address) if !self.graph.blocks.contains_key(address) => {
+                let all: Vec<String> = self.graph.blocks.keys().map(Address::to_string).collect();
+                let help = nearest(&address.to_string(), all.iter().map(String::as_str))
+                    .map_or("a call with settings declares it".into(), |near| format!("did you mean {near}?"));
+                Some(mistake(format!("there is no {address}")).help(help))
+            }
+            Target::EachMachine(pool) | Target::AllMachines(pool) if !self.graph.machines.contains_key(pool) => {
+                Some(mistake(format!("there is no pool {pool} with machine = of a cloud")))
+            }
+            Target::AllMachines(pool) if self.infrastructure.pools[pool].count > STATE_SIZE => Some(
+                mistake(format!("machines() lists at most {STATE_SIZE} machines, and pool {pool} has more"))
+                    .help(format!("each_machine(\"{pool}\") makes one resource for each machine")),
+            ),
+            Target::Port(service, port) if fixed_port(self.spec, service, port).is_none() => Some(
+                mistake(format!("there is no service {service} with a fixed port {port}"))
+                    .help("a dynamic port differs from node to node; fix it, or name the port of a gateway"),
+            ),
+            _ => None,
+        }
+    }
+
+    fn providers(&mut self) {
+        let mut seen = BTreeSet::new();
+        for (at, provider) in self.infrastructure.providers.iter().enumerate() {
+            let subject = Subject::Provider(at);
+            if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
+                let mistake = Mistake::new(subject.clone(), format!("there is a provider {} already", provider.name));
+                self.mistakes.push(mistake.help("a second one needs the setting \"alias\""));
+            }
+            self.credentials(&subject, &provider.settings);
+            for (key, value) in &provider.settings {
+                if references(value).iter().any(|one| !matches!(one.target, Target::Secret(_))) {
+                    let message = "a provider is set up before any resource exists, so it can only refer to secrets";
+                    self.mistakes.push(Mistake::new(subject.clone(), message).at(Some(key)));
+                }
+            }
+        }
+    }
+
+    fn outputs(&mut self) {
+        let mut values = BTreeMap::new();
+        for (at, output) in self.infrastructure.outputs.iter().enumerate() {
+            let subject = Subject::Output(at);
+            if *values.entry(output.key()).or_insert(&output.value) != &output.value {
+                let message = format!("there is an output {} with another value already", output.name);
+                self.mistakes.push(Mistake::new(subject.clone(), message));
+            }
+            self.mistakes.extend(has_damaged_reference(&output.value).then(|| damaged(&subject)));
+            for reference in references_in(&output.value) {
+                let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
+                    true => Some(Mistake::new(
+                        subject.clone(),
+                        "an output has one value, and this has one for each machine",
+                    )),
+                    false => self.reference(&subject, &reference),
+                };
+                self.mistakes.extend(found);
+            }
+        }
+    }
+
+    fn backend(&mut self, backend: &Backend) {
+        self.credentials(&Subject::Backend, &backend.settings);
+        if let Some((key, _)) = backend.settings.iter().find(|(_, value)| !references(value).is_empty()) {
+            let mistake = Mistake::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
+            self.mistakes.push(mistake.help("it reads credentials from its own environment variables"));
+        }
+        // These tell states apart in the backends that there are.
+        let places = ["address", "key", "path", "prefix", "schema_name", "secret_suffix", "workspaces"];
+        if !places
+            .iter()
+            .filter_map(|key| backend.settings.get(*key))
+            .flat_map(texts)
+            .any(|text| text.contains(Backend::STATE))
+        {
+            let mistake = Mistake::new(Subject::Backend, "large pools have several states, which need a place each");
+            self.mistakes.push(mistake.help("write {state} where the name of each goes: \"key\": \"shop/{state}\""));
+        }
+    }
+
+    fn credentials(&mut self, subject: &Subject, settings: &Settings) {
+        let is_login = matches!(subject, Subject::Provider(_) | Subject::Backend);
+        for (key, _) in settings.iter().filter(|(key, value)| has_credential(key, value, is_login)) {
+            let help = match subject {
+                Subject::Backend => {
+                    "leave it out: a backend reads credentials from its own environment variables".into()
+                }
+                _ => format!(
+                    "write secret(\"{}\") instead, and change the credential if others have seen the file",
+                    key.replace('_', "-")
+                ),
+            };
+            let mistake = Mistake::new(subject.clone(), format!("{key:?} has a credential in the file"));
+            self.mistakes.push(mistake.at(Some(key)).help(help));
+        }
+    }
+}
+
+fn damaged(subject: &Subject) -> Mistake {
+    Mistake::new(subject.clone(), "this has a part of a reference, or one of the signs ⟦ and ⟧ that mark references")
+        .help("a reference has no value before the apply, so it can only be joined with other texts")
+}
+
+/// Returns true if a setting holds a credential, judging by its name or its text. `is_login` is for the settings of providers and
+/// backends, in which more names mean one: elsewhere, a "token" or a "secret" is often an id.
+fn has_credential(key: &str, value: &Value, is_login: bool) -> bool {
+    const ALWAYS: [&str; 9] = [
+        "password",
+        "password_wo",
+        "passphrase",
+        "private_key",
+        "secret_key",
+        "client_secret",
+        "secret_string",
+        "secret_data",
+        "auth_token",
+    ];
+    const OF_LOGINS: [&str; 4] = ["token", "secret", "access_key", "api_key"];
+    match value {
+        Value::Array(items) => items.iter().any(|item| has_credential(key, item, is_login)),
+        Value::Object(entries) => entries.iter().any(|(key, value)| has_credential(key, value, is_login)),
+        Value::String(text) => {
+            // A name in capitals is that of an environment variable.
+            let is_login = is_login || key == key.to_ascii_uppercase();
+            let key = key.to_ascii_lowercase();
+            let mut endings = ALWAYS.iter().chain(if is_login { &OF_LOGINS[..] } else { &[] });
+            let is_literal = !text.is_empty() && references_in(text).next().is_none();
+            text.contains("PRIVATE KEY-----")
+                || is_literal && has_password(text)
+                || is_literal && endings.any(|ending| key.ends_with(ending))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+/// Returns true if a text is a URL with a password.
+fn has_password(text: &str) -> bool {
+    let authority = text.split_once("://").and_then(|(_, rest)| rest.split(['/', ' ', '\n']).next());
+    authority
+        .and_then(|authority| authority.split_once('@'))
+        .is_some_and(|(login, _)| login.contains(':') && !login.contains('$'))
+}

@@ -1,0 +1,133 @@
+use std::collections::BTreeMap;
+
+use icefield_spec::Name;
+use serde::{Deserialize, Serialize};
+
+use crate::{Address, CloudMachine, KubernetesPool, KubernetesRole, Wsl};
+
+/// The arguments of a resource or a provider. Their texts may hold [references](crate::Reference).
+pub type Settings = serde_json::Map<String, serde_json::Value>;
+
+/// Everything that a file declares and that is not part of its spec.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Infrastructure {
+    /// Resources and data sources of Terraform.
+    pub resources: Vec<Resource>,
+    /// The settings of Terraform's providers.
+    pub providers: Vec<Provider>,
+    /// The place of Terraform's states, if they are not local files.
+    pub backend: Option<Backend>,
+    /// The values that become secrets of the cluster.
+    pub outputs: Vec<Output>,
+    /// The pools whose machines Terraform makes.
+    pub pools: BTreeMap<Name, CloudPool>,
+    /// The pools that serve Kubernetes. The spec does not have them.
+    pub kubernetes: BTreeMap<Name, KubernetesPool>,
+    /// The nodes and pools that are Windows machines.
+    pub windows: BTreeMap<Name, Wsl>,
+}
+
+impl Infrastructure {
+    /// Returns true if there is anything for Terraform to do.
+    pub fn uses_terraform(&self) -> bool {
+        !(self.resources.is_empty() && self.pools.is_empty() && self.outputs.is_empty())
+    }
+
+    /// Returns the purpose of a pool's machines.
+    pub fn role(&self, pool: &Name) -> Role {
+        match self.kubernetes.get(pool).map(|pool| &pool.role) {
+            None => Role::Node,
+            Some(KubernetesRole::Worker { .. }) => Role::Worker,
+            Some(KubernetesRole::ControlPlane(_)) => Role::ControlPlane,
+        }
+    }
+}
+
+/// The purpose of a machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// The control plane of a Kubernetes cluster.
+    ControlPlane,
+    /// A node of Icefield.
+    Node,
+    /// A worker of a Kubernetes cluster.
+    Worker,
+}
+
+impl Role {
+    pub(crate) const ALL: [Self; 3] = [Self::ControlPlane, Self::Node, Self::Worker];
+
+    /// Returns the first word in the names of the machines' resources. By it, the state alone tells how to drain a machine whose pool
+    /// is no longer declared.
+    pub(crate) const fn prefix(self) -> &'static str {
+        match self {
+            Self::ControlPlane => "control",
+            Self::Node => "pool",
+            Self::Worker => "worker",
+        }
+    }
+}
+
+/// A resource or a data source.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Resource {
+    /// Its type and name.
+    pub address: Address,
+    /// Its arguments.
+    pub settings: Settings,
+}
+
+/// One configuration of a provider.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Provider {
+    /// The name that the types of its resources begin with.
+    pub name: String,
+    /// Its address in a registry, such as `hetznercloud/hcloud`.
+    pub source: Option<String>,
+    /// The constraint on its version.
+    pub version: Option<String>,
+    /// Its arguments.
+    pub settings: Settings,
+}
+
+/// A store for Terraform's states.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Backend {
+    /// The backend's type, such as `s3`.
+    pub kind: String,
+    /// Its arguments. [`Backend::STATE`] in them stands for the name of a state.
+    pub settings: Settings,
+}
+
+impl Backend {
+    /// The placeholder for the name of a state.
+    pub const STATE: &str = "{state}";
+}
+
+/// A text that is known only after an apply, and that services get as a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Output {
+    /// The secret's name.
+    pub name: Name,
+    /// The secret's namespace.
+    pub namespace: Option<Name>,
+    /// The text, with references.
+    pub value: String,
+}
+
+impl Output {
+    /// Returns the key under which Terraform reports it.
+    pub fn key(&self) -> String {
+        icefield_spec::ServiceName::new(self.namespace.as_ref(), &self.name).to_string()
+    }
+}
+
+/// A pool whose machines Terraform makes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CloudPool {
+    /// The number of machines.
+    pub count: u32,
+    /// The description of each.
+    pub machine: CloudMachine,
+}

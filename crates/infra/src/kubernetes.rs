@@ -1,0 +1,217 @@
+//! Pools whose machines serve Kubernetes. kubeadm sets them up at boot; the NixOS modules here run the programs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use icefield_spec::{Base, Bytes, Cpu, Host, Machine, Name, NixModule, Pool, Spec};
+use serde::{Deserialize, Serialize};
+
+use crate::{Infrastructure, Mistake, Subject};
+
+/// A pool of Kubernetes machines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KubernetesPool {
+    /// The number of machines.
+    pub count: u32,
+    /// The base that the image begins with; `None` for plain NixOS.
+    pub base: Option<Name>,
+    /// The Nix system type.
+    pub system: String,
+    /// The labels of its nodes.
+    pub labels: BTreeMap<String, String>,
+    /// The taints of its nodes, as `KEY` or `KEY=VALUE`. Their effect is `NoSchedule`.
+    pub taints: BTreeSet<String>,
+    /// The part that its machines play.
+    pub role: KubernetesRole,
+}
+
+/// The part that a machine plays in Kubernetes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KubernetesRole {
+    /// It runs pods.
+    Worker {
+        /// The API server.
+        endpoint: Endpoint,
+        /// The means to join it; `None` if the same file declares the control plane.
+        credentials: Option<WorkerCredentials>,
+    },
+    /// It runs etcd, the API server, the controller manager and the scheduler.
+    ControlPlane(ControlPlane),
+}
+
+/// The means to join a cluster, as `kubeadm token create --print-join-command` shows them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerCredentials {
+    /// The secret with a bootstrap token.
+    pub token: Name,
+    /// The hash of the authority's public key: `sha256:` and 64 hexadecimal digits.
+    pub ca_hash: String,
+}
+
+/// The settings of a control plane.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlPlane {
+    /// The address at which workers and people reach it.
+    pub endpoint: Endpoint,
+    /// The addresses of pods, in CIDR notation.
+    pub pods: String,
+    /// The addresses of services, in CIDR notation.
+    pub services: String,
+}
+
+/// The host and the port of an API server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    host: String,
+    /// The port.
+    pub port: u16,
+}
+
+impl FromStr for Endpoint {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const ADVICE: &str = "write a host name or an address with a port, like \"k8s.example.com:6443\"";
+        let text = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
+        let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "6443"));
+        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        if bare.is_some() != host.contains(':') || Host::new(bare.unwrap_or(host)).is_err() {
+            return Err(ADVICE);
+        }
+        Ok(Self { host: host.to_owned(), port: port.parse().ok().filter(|port| *port > 0).ok_or(ADVICE)? })
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+impl KubernetesPool {
+    /// Returns the API server of the pool's cluster.
+    pub const fn endpoint(&self) -> &Endpoint {
+        match &self.role {
+            KubernetesRole::Worker { endpoint, .. } | KubernetesRole::ControlPlane(ControlPlane { endpoint, .. }) => {
+                endpoint
+            }
+        }
+    }
+
+    /// Returns the NixOS modules that its image has beside its base.
+    pub fn modules(&self) -> Vec<NixModule> {
+        let module = |name: &str, text: String| NixModule { name: name.into(), text };
+        let mut modules = vec![module("kubernetes-node.nix", include_str!("kubernetes-node.nix").into())];
+        if let KubernetesRole::ControlPlane(plane) = &self.role {
+            let text = include_str!("kubernetes-control-plane.nix")
+                .replace("@PORT@", &plane.endpoint.port.to_string())
+                .replace("@PODS@", &plane.pods)
+                .replace("@SERVICES@", &plane.services);
+            modules.push(module("kubernetes-control-plane.nix", text));
+        }
+        modules
+    }
+}
+
+impl Infrastructure {
+    /// Returns a spec with the Kubernetes pool `name` and its complete base, for building its image; `None` for other pools.
+    pub fn image_spec(&self, spec: &Spec, name: &Name) -> Option<Spec> {
+        let pool = self.kubernetes.get(name)?;
+        let mut base: Base = pool.base.as_ref().and_then(|base| spec.bases.get(base)).cloned().unwrap_or_default();
+        // The root file system of another Linux brings kubeadm, the kubelet and containerd as its own packages.
+        if base.root.is_none() {
+            base.modules.extend(pool.modules());
+        }
+        let machine = Machine::new(Cpu::from_millis(1_000), Bytes::new(1 << 30));
+        let machine = Machine { base: Some(name.clone()), system: pool.system.clone(), ..machine };
+        let pools = [(name.clone(), Pool { count: pool.count, machine })].into();
+        Some(Spec { bases: [(name.clone(), base)].into(), pools, ..Spec::empty(spec.cluster.clone()) })
+    }
+
+    pub(crate) fn check_kubernetes(&self, spec: &Spec, mistakes: &mut Vec<Mistake>) {
+        let is_plane = |pool: &&KubernetesPool| matches!(pool.role, KubernetesRole::ControlPlane(_));
+        let plane = self.kubernetes.values().find(is_plane);
+        let mut machines = spec.node_count();
+        for (name, pool) in &self.kubernetes {
+            let mut report = |key: &str, message: String, help: &str| {
+                let mistake = Mistake::new(Subject::Pool(name.clone()), message).at(Some(key));
+                mistakes.push(if help.is_empty() { mistake } else { mistake.help(help) });
+            };
+            machines += u64::from(pool.count);
+            if machines > Spec::MAX_NODES {
+                report("count", format!("a file declares at most {} machines", Spec::MAX_NODES), "");
+            }
+            if spec.pools.contains_key(name) {
+                report("name", format!("there is a pool {name} already"), "give one of them another name");
+            }
+            if Name::new(&format!("{name}-{}", pool.count)).is_err() {
+                report("name", "the names of its machines would be too long".into(), "");
+            }
+            let base = pool.base.as_ref().map(|base| (base, spec.bases.get(base)));
+            if let Some((base, None)) = base {
+                report("base", format!("there is no base {base}"), "");
+            }
+            let pairs = pool.labels.iter().map(|(key, value)| ("labels", key.as_str(), value.as_str()));
+            let taints = pool.taints.iter().map(|taint| taint.split_once('=').unwrap_or((taint, "")));
+            for (field, key, value) in pairs.chain(taints.map(|(key, value)| ("taints", key, value))) {
+                if let Some(reason) = label_mistake(key, value, field == "labels") {
+                    report(field, format!("{key:?} {reason}"), "");
+                }
+            }
+            match &pool.role {
+                KubernetesRole::Worker { endpoint, credentials: None }
+                    if plane.map(KubernetesPool::endpoint) != Some(endpoint) =>
+                {
+                    let help = "give token and ca_hash, which `kubeadm token create --print-join-command` shows";
+                    report("join", format!("this file declares no control plane at {endpoint}"), help);
+                }
+                KubernetesRole::Worker { .. } => {}
+                KubernetesRole::ControlPlane(_) if plane.is_some_and(|first| !std::ptr::eq(first, pool)) => {
+                    report(
+                        "base",
+                        "there is a control plane already".into(),
+                        "declare each Kubernetes cluster in its own file",
+                    );
+                }
+                KubernetesRole::ControlPlane(_) if pool.count > 1 => {
+                    report(
+                        "count",
+                        "a control plane is one machine".into(),
+                        "for several, make it with kubeadm, and join workers to it",
+                    );
+                }
+                KubernetesRole::ControlPlane(_)
+                    if base.is_some_and(|(_, base)| base.is_some_and(|base| base.root.is_some())) =>
+                {
+                    report("base", "a control plane is NixOS, and this base has a root file system".into(), "");
+                }
+                KubernetesRole::ControlPlane(_) => {}
+            }
+        }
+    }
+}
+
+/// Returns the reason for which a kubelet would refuse a label or a taint.
+fn label_mistake(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
+    let is_word = |text: &str| {
+        let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
+        text.len() <= 63
+            && text.starts_with(is_alphanumeric)
+            && text.ends_with(is_alphanumeric)
+            && text.chars().all(|letter| is_alphanumeric(letter) || "-_.".contains(letter))
+    };
+    let (domain, name) = key.split_once('/').map_or((None, key), |(domain, name)| (Some(domain), name));
+    if !is_word(name)
+        || !(value.is_empty() || is_word(value))
+        || domain.is_some_and(|domain| Host::new(domain).is_err())
+    {
+        return Some("or its value is not valid in Kubernetes: at most 63 letters, digits, '-', '_' and '.'");
+    }
+    let is_within = |parent: &str| domain.is_some_and(|domain| format!(".{domain}").ends_with(parent));
+    let is_allowed = is_within(".node.kubernetes.io")
+        || is_within(".kubelet.kubernetes.io")
+        || ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"].contains(&key);
+    (is_label && !is_allowed && (is_within(".kubernetes.io") || is_within(".k8s.io")))
+        .then_some("is a label that a kubelet may not give itself")
+}

@@ -1,0 +1,172 @@
+use icefield_infra::{Cloud, CloudMachine, Settings};
+
+use super::terraform::{identifier, settings, text};
+use super::{Function, Outcome};
+use crate::call::Call;
+use crate::component::Component;
+use crate::docs::{FunctionDoc, ParameterDoc, optional, positional, required};
+
+const IMAGE: ParameterDoc = optional(
+    "image",
+    "\"12345\"",
+    "None",
+    "The cloud's id of the pool's image, instead of the image that is named CLUSTER-POOL. Machines that exist keep theirs.",
+);
+const DISK: ParameterDoc = optional("disk", "\"80GiB\"", "\"40GiB\"", "The size of the disk.");
+const SETTINGS: ParameterDoc = optional(
+    "settings",
+    "{}",
+    "{}",
+    "Further arguments of the machine's resource in Terraform. They win over Icefield's.",
+);
+const SUBNET: ParameterDoc =
+    optional("subnet", "\"subnet-1\"", "None", "The id of the subnet, instead of the default one.");
+
+pub(crate) static HETZNER: Function = Function {
+    doc: FunctionDoc {
+        name: "hetzner",
+        summary: "Servers of Hetzner Cloud, for machine = of a pool.",
+        parameters: &[
+            required("type", "\"cx32\"", "The server type."),
+            required("location", "\"fsn1\"", "The location."),
+            IMAGE,
+            SETTINGS,
+        ],
+        example: "pool(\"web\", count = 3, machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
+    },
+    call: |call| {
+        let cloud = Cloud::Hetzner { kind: word(call, "type"), location: word(call, "location") };
+        machine(call, cloud)
+    },
+};
+
+pub(crate) static AWS: Function = Function {
+    doc: FunctionDoc {
+        name: "aws",
+        summary: "Instances of Amazon EC2, for machine = of a pool. The region is that of provider(\"aws\").",
+        parameters: &[required("type", "\"m7i.large\"", "The instance type."), SUBNET, IMAGE, DISK, SETTINGS],
+        example: "pool(\"web\", count = 3, machine = aws(type = \"m7i.large\"))",
+    },
+    call: |call| {
+        let cloud = Cloud::Aws { kind: word(call, "type"), subnet: call.field("subnet", text) };
+        machine(call, cloud)
+    },
+};
+
+pub(crate) static GCP: Function = Function {
+    doc: FunctionDoc {
+        name: "gcp",
+        summary: "Instances of Google Compute Engine, for machine = of a pool. The project is that of provider(\"google\").",
+        parameters: &[
+            required("type", "\"n2-standard-4\"", "The machine type."),
+            required("zone", "\"europe-west3-a\"", "The zone."),
+            SUBNET,
+            IMAGE,
+            DISK,
+            SETTINGS,
+        ],
+        example: "pool(\"web\", count = 3, machine = gcp(type = \"n2-standard-4\", zone = \"europe-west3-a\"))",
+    },
+    call: |call| {
+        let cloud =
+            Cloud::Gcp { kind: word(call, "type"), zone: word(call, "zone"), subnet: call.field("subnet", text) };
+        machine(call, cloud)
+    },
+};
+
+pub(crate) static AZURE: Function = Function {
+    doc: FunctionDoc {
+        name: "azure",
+        summary: "Virtual machines of Microsoft Azure, each with a network interface, for machine = of a pool.",
+        parameters: &[
+            required("type", "\"Standard_D4s_v5\"", "The size."),
+            required("location", "\"westeurope\"", "The location."),
+            required("resource_group", "\"shop\"", "The name of the resource group."),
+            required("subnet", "\"/subscriptions/…\"", "The id of the subnet."),
+            required("ssh_key", "\"ssh-ed25519 AAAA…\"", "A public SSH key. Azure makes no machine without one."),
+            IMAGE,
+            DISK,
+            SETTINGS,
+        ],
+        example: "pool(\"web\", machine = azure(type = \"Standard_D4s_v5\", location = \"westeurope\", resource_group = \"shop\",\n    \
+                  subnet = \"/subscriptions/…\", ssh_key = \"ssh-ed25519 AAAA…\"))",
+    },
+    call: |call| {
+        let [kind, location, resource_group, subnet, ssh_key] =
+            ["type", "location", "resource_group", "subnet", "ssh_key"].map(|name| word(call, name));
+        machine(call, Cloud::Azure { kind, location, resource_group, subnet, ssh_key })
+    },
+};
+
+pub(crate) static PROXMOX: Function = Function {
+    doc: FunctionDoc {
+        name: "proxmox",
+        summary: "Virtual machines on a host of Proxmox VE, for machine = of a pool.",
+        parameters: &[
+            required("host", "\"pve\"", "The name of the Proxmox node."),
+            required("cores", "4", "The number of cores."),
+            required("memory", "\"8GiB\"", "The memory."),
+            optional("datastore", "\"ceph\"", "\"local-lvm\"", "The storage for disks."),
+            optional(
+                "snippets",
+                "\"nfs\"",
+                "\"local\"",
+                "The storage for seeds and images. It must allow snippets and imports.",
+            ),
+            optional("bridge", "\"vmbr1\"", "\"vmbr0\"", "The network bridge."),
+            IMAGE,
+            DISK,
+            SETTINGS,
+        ],
+        example: "pool(\"web\", count = 3, machine = proxmox(host = \"pve\", cores = 4, memory = \"8GiB\"))",
+    },
+    call: |call| {
+        let cloud = Cloud::Proxmox {
+            host: word(call, "host"),
+            cores: call.field_or("cores", 1, |arg| arg.whole(1, 1_024)),
+            memory_mib: call.field_or("memory", 0, |arg| Some(arg.bytes()?.get().div_ceil(1 << 20))),
+            datastore: call.field_or("datastore", "local-lvm".into(), text),
+            snippets: call.field_or("snippets", "local".into(), text),
+            bridge: call.field_or("bridge", "vmbr0".into(), text),
+        };
+        machine(call, cloud)
+    },
+};
+
+pub(crate) static TERRAFORM_MACHINE: Function = Function {
+    doc: FunctionDoc {
+        name: "terraform_machine",
+        summary: "Machines of any other provider of Terraform, for machine = of a pool.",
+        parameters: &[
+            positional("type", "\"digitalocean_droplet\"", "The type of the resource."),
+            positional(
+                "settings",
+                "{\"user_data\": each_machine(\"web\").user_data}",
+                "Its arguments. One of them must hand the machine its user data.",
+            ),
+        ],
+        example: "provider(\"digitalocean\", source = \"digitalocean/digitalocean\")\n\
+                  own = each_machine(\"web\")\n\
+                  pool(\"web\", cpu = 2, memory = \"3GiB\", machine = terraform_machine(\"digitalocean_droplet\",\n    \
+                  {\"name\": own.node, \"size\": \"s-2vcpu-4gb\", \"image\": \"12345\", \"user_data\": own.user_data}))",
+    },
+    call: |call| {
+        let resource = call.field_or("type", String::new(), identifier);
+        machine(call, Cloud::Other { resource })
+    },
+};
+
+/// Reads a required text. If there is none, the call is broken, and its result is not used.
+fn word(call: &mut Call<'_, '_>, name: &'static str) -> String {
+    call.field_or(name, String::new(), text)
+}
+
+fn machine<'v>(call: &mut Call<'_, 'v>, cloud: Cloud) -> Outcome<'v> {
+    let machine = CloudMachine {
+        cloud,
+        image: call.field("image", text),
+        disk_gib: call.field_or("disk", 40, |arg| Some(arg.size()?.get().div_ceil(1 << 30))),
+        settings: call.field_or("settings", Settings::new(), settings),
+    };
+    Outcome::component(call.broken.is_empty().then(|| Component::Cloud(Box::new(machine))))
+}

@@ -1,0 +1,97 @@
+use icefield_infra::{ControlPlane, Endpoint, KubernetesRole, WorkerCredentials};
+use icefield_spec::IpRange;
+
+use super::secret::secret;
+use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::component::Component;
+use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
+
+const ENDPOINT: ParameterDoc =
+    positional("endpoint", "\"k8s.example.com:6443\"", "The host name or address of the API server, with its port.");
+
+pub(crate) static KUBERNETES: Function = Function {
+    doc: FunctionDoc {
+        name: "kubernetes",
+        summary: "Makes the machines of a pool workers of a Kubernetes cluster instead of nodes of Icefield, for join = of a pool. \
+                  A control plane of the same file needs neither token nor ca_hash.",
+        parameters: &[
+            ENDPOINT,
+            optional("token", "secret(\"bootstrap-token\")", "None", "A bootstrap token of kubeadm."),
+            optional(
+                "ca_hash",
+                "\"sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\"",
+                "None",
+                "The hash of the cluster's authority, as `kubeadm token create --print-join-command` shows it.",
+            ),
+        ],
+        example: "pool(\"control\", base = kubernetes_control_plane(\"k8s.example.com:6443\"))\n\
+                  pool(\"workers\", count = 200, join = kubernetes(\"k8s.example.com:6443\"))",
+    },
+    call: |call| {
+        let endpoint = call.field("endpoint", endpoint);
+        let token = call.field("token", |arg| match arg.value().unpack_str() {
+            Some(_) => {
+                arg.refuse("this is a credential in the file", "write secret(\"bootstrap-token\") instead".to_owned())
+            }
+            None => arg.component("secret()", secret),
+        });
+        let ca_hash = call.field("ca_hash", ca_hash);
+        if call.has("token") || call.has("ca_hash") {
+            call.require("token");
+            call.require("ca_hash");
+        }
+        let credentials = token.zip(ca_hash).map(|(token, ca_hash)| WorkerCredentials { token, ca_hash });
+        let role = endpoint
+            .filter(|_| call.broken.is_empty())
+            .map(|endpoint| KubernetesRole::Worker { endpoint, credentials });
+        Outcome::component(role.map(|role| Component::Kubernetes(role, None)))
+    },
+};
+
+pub(crate) static CONTROL_PLANE: Function = Function {
+    doc: FunctionDoc {
+        name: "kubernetes_control_plane",
+        summary: "A NixOS base that runs the control plane of a new Kubernetes cluster, for base = of a pool with one machine.",
+        parameters: &[
+            ENDPOINT,
+            optional("base", "\"std\"", "None", "The base that it adds to."),
+            optional(
+                "pods",
+                "\"10.32.0.0/12\"",
+                "\"10.244.0.0/16\"",
+                "The addresses of pods. Each node gets 256 of them.",
+            ),
+            optional("services", "\"10.48.0.0/16\"", "\"10.96.0.0/12\"", "The addresses of Kubernetes' services."),
+        ],
+        example: "pool(\"control\", base = kubernetes_control_plane(\"k8s.example.com:6443\", base = \"std\"))",
+    },
+    call: |call| {
+        let (endpoint, base) = (call.field("endpoint", endpoint), call.field("base", |arg| arg.name()));
+        let pods = call.field_or("pods", "10.244.0.0/16".into(), range);
+        let services = call.field_or("services", "10.96.0.0/12".into(), range);
+        let role = endpoint.map(|endpoint| KubernetesRole::ControlPlane(ControlPlane { endpoint, pods, services }));
+        Outcome::component(role.map(|role| Component::Kubernetes(role, base)))
+    },
+};
+
+fn endpoint(arg: &Arg<'_, '_>) -> Option<Endpoint> {
+    let refuse = |advice: &str| arg.refuse::<()>("this is not the address of an API server", advice.to_owned());
+    arg.text()?.parse().map_err(refuse).ok()
+}
+
+fn ca_hash(arg: &Arg<'_, '_>) -> Option<String> {
+    let text = arg.text()?;
+    match text.strip_prefix("sha256:") {
+        Some(digits) if digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) => Some(text),
+        _ => arg.refuse("a hash is \"sha256:\" and 64 hexadecimal digits", None),
+    }
+}
+
+fn range(arg: &Arg<'_, '_>) -> Option<String> {
+    let text = arg.text()?;
+    if text.contains('/') && text.parse::<IpRange>().is_ok() {
+        return Some(text);
+    }
+    arg.refuse("this is not a range of addresses", "write it like \"10.244.0.0/16\"".to_owned())
+}

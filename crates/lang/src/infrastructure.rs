@@ -1,0 +1,65 @@
+//! The declarations beside the spec, and the way from their mistakes to the text.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use icefield_infra::{Infrastructure, Mistake, Subject, find_reference};
+
+use crate::Diagnostic;
+use crate::call::Call;
+use crate::call_site::{Location, Step};
+use crate::declarations::{Kind, Origin};
+use crate::docs::FunctionDoc;
+use crate::report::Report;
+use crate::session::Session;
+
+/// The infrastructure so far, and the call that declared each part.
+#[derive(Default)]
+pub(crate) struct DeclaredInfrastructure {
+    pub(crate) all: Infrastructure,
+    origins: HashMap<Subject, (Origin, &'static FunctionDoc)>,
+}
+
+impl DeclaredInfrastructure {
+    pub(crate) fn note(&mut self, subject: Subject, call: &Call<'_, '_>) {
+        let origin = Origin { site: Rc::clone(&call.site), broken: call.broken.clone(), component_sites: Vec::new() };
+        self.origins.insert(subject, (origin, call.doc));
+    }
+
+    /// Returns the report of a mistake, unless it may follow from one that was reported.
+    fn report(&self, mistake: Mistake) -> Option<Report> {
+        let (origin, doc) = self.origins.get(&mistake.subject).filter(|(origin, _)| origin.broken.is_empty())?;
+        let parameter = |name: &str| {
+            let position = doc.parameters.iter().position(|parameter| parameter.name == name)?;
+            Some(Step::Parameter { name: doc.parameters[position].name, position })
+        };
+        let steps: Vec<Step> = match (&mistake.subject, mistake.key) {
+            (Subject::Pool(_), key) => {
+                key.and_then(|key| parameter(&key)).or(parameter("machine")).into_iter().collect()
+            }
+            (Subject::Output(_), _) => parameter("value").into_iter().collect(),
+            (_, Some(key)) => parameter("settings").into_iter().chain([Step::Value(key)]).collect(),
+            (_, None) => parameter(doc.parameters[0].name).into_iter().collect(),
+        };
+        Some(Report::new(Location { site: Rc::clone(&origin.site), steps }, mistake.message).help(mistake.help))
+    }
+}
+
+/// Reports the mistakes of the infrastructure, and references in the spec, where nothing would replace them.
+pub(crate) fn check_infrastructure(session: &Session<'_>) {
+    let declarations = session.declarations.borrow();
+    if declarations.incomplete || declarations.any_broken(Kind::Pools, "machine") {
+        return;
+    }
+    let declared = &declarations.infrastructure;
+    for mistake in declared.all.check(&declarations.spec) {
+        declared.report(mistake).into_iter().for_each(|report| session.report(report));
+    }
+    if session.has_references.get()
+        && let Some(reference) = find_reference(&declarations.spec.canonical_json())
+    {
+        let error =
+            Diagnostic::error(format!("only Terraform knows {reference}, so services and bases cannot have it"));
+        session.diagnose(error.with_help("hand it over as a secret: env = {\"URL\": terraform_output(\"url\", …)}"));
+    }
+}

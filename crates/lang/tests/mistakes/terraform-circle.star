@@ -1,0 +1,6 @@
+cluster("shop")
+wall = terraform("hcloud_firewall", "web", {"name": "web", "rule": {"source_ips": machines("web").ipv4_address}})
+pool("web", machine = hetzner(type = "cx32", location = "fsn1", settings = {"firewall_ids": [wall.id]}))
+pool("db", cpu = 1, memory = "1GiB", machine = terraform_machine("terraform_data", {}))
+terraform("terraform_data", "spy", {"input": each_machine("db").user_data})
+terraform("terraform_data", "mixed", {"input": [each_machine("db").node, each_machine("web").node]})

@@ -1,0 +1,177 @@
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use data_encoding::{BASE64, HEXLOWER};
+use icefield_client::write_secret;
+use icefield_infra::Endpoint;
+use icefield_spec::{Millis, Timestamp};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData as _,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use time::{Duration, OffsetDateTime};
+
+use super::Kubectl;
+use crate::seed::random;
+use crate::system::{Failing as _, now};
+
+/// The certificate authority of a Kubernetes cluster whose control plane a file declares.
+///
+/// It is made here and not on the control plane, so that the seeds of workers can name it before any machine exists.
+///
+/// ```text
+/// authority.json  the certificate and its key
+/// token.json      the newest bootstrap token
+/// admin.conf      a kubeconfig with all rights
+/// ```
+#[derive(Serialize, Deserialize)]
+pub struct KubernetesAuthority {
+    #[serde(skip)]
+    folder: PathBuf,
+    /// The certificate, in PEM.
+    pub certificate: String,
+    /// Its key, in PEM.
+    pub key: String,
+}
+
+/// A bootstrap token of Kubernetes.
+#[derive(Serialize, Deserialize)]
+pub struct BootstrapToken {
+    /// The token: six and sixteen letters or digits, with a dot between them.
+    pub text: String,
+    made: Timestamp,
+}
+
+impl BootstrapToken {
+    /// The hours for which a token is valid.
+    pub const HOURS: u64 = 24;
+    /// The age up to which a token goes into new seeds.
+    const FRESH: Millis = Millis::new(Self::HOURS * 3_600_000 / 2);
+
+    /// Returns true if a text has the form of a token.
+    pub fn is_valid(text: &str) -> bool {
+        let is_plain = |part: &str| part.bytes().all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit());
+        text.split_once('.')
+            .is_some_and(|(id, secret)| id.len() == 6 && secret.len() == 16 && is_plain(id) && is_plain(secret))
+    }
+
+    fn generate() -> io::Result<Self> {
+        const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+        let mut text: String = random::<22>()?.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect();
+        text.insert(6, '.');
+        Ok(Self { text, made: now() })
+    }
+}
+
+impl KubernetesAuthority {
+    /// The name of the kubeconfig in the authority's folder.
+    pub const KUBECONFIG: &str = "admin.conf";
+
+    /// Reads the authority in `folder`; `None` if there is none.
+    ///
+    /// # Errors
+    /// It is damaged.
+    pub fn read(folder: &Path) -> io::Result<Option<Self>> {
+        let path = folder.join("authority.json");
+        if !path.exists() {
+            return Ok(None);
+        }
+        let read = fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<Self>(&json)?));
+        Ok(Some(Self { folder: folder.into(), ..read.failing_to(format_args!("read {}", path.display()))? }))
+    }
+
+    /// Makes an authority for ten years in `folder`.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn create(folder: &Path) -> io::Result<Self> {
+        let key = KeyPair::generate().map_err(io::Error::other)?;
+        let mut parameters = parameters("kubernetes", 3_650);
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters.key_usages.push(KeyUsagePurpose::KeyCertSign);
+        let certificate = parameters.self_signed(&key).map_err(io::Error::other)?.pem();
+        let authority = Self { folder: folder.into(), certificate, key: key.serialize_pem() };
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        write_secret(&folder.join("authority.json"), &serde_json::to_vec(&authority)?)?;
+        Ok(authority)
+    }
+
+    fn key_pair(&self) -> io::Result<KeyPair> {
+        KeyPair::from_pem(&self.key).map_err(io::Error::other)
+    }
+
+    /// Returns the hash of the public key, by which kubeadm recognises the cluster.
+    ///
+    /// # Errors
+    /// The key is damaged.
+    pub fn hash(&self) -> io::Result<String> {
+        let hash = ring::digest::digest(&ring::digest::SHA256, &self.key_pair()?.subject_public_key_info());
+        Ok(format!("sha256:{}", HEXLOWER.encode(hash.as_ref())))
+    }
+
+    /// Writes a kubeconfig for an administrator, valid for a year, and returns its path.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn write_kubeconfig(&self, endpoint: &Endpoint) -> io::Result<PathBuf> {
+        let mut parameters = parameters("icefield-admin", 365);
+        parameters.distinguished_name.push(DnType::OrganizationName, "kubeadm:cluster-admins");
+        parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        let key = KeyPair::generate().map_err(io::Error::other)?;
+        let issuer = Issuer::from_ca_cert_pem(&self.certificate, self.key_pair()?).map_err(io::Error::other)?;
+        let certificate = parameters.signed_by(&key, &issuer).map_err(io::Error::other)?.pem();
+        let [authority, certificate, key] =
+            [&self.certificate, &certificate, &key.serialize_pem()].map(|pem| BASE64.encode(pem.as_bytes()));
+        let config = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "admin",
+            "clusters": [{"name": "kubernetes", "cluster": {"server": format!("https://{endpoint}"), "certificate-authority-data": authority}}],
+            "users": [{"name": "admin", "user": {"client-certificate-data": certificate, "client-key-data": key}}],
+            "contexts": [{"name": "admin", "context": {"cluster": "kubernetes", "user": "admin"}}],
+        });
+        let path = self.folder.join(Self::KUBECONFIG);
+        write_secret(&path, format!("{config:#}\n").as_bytes()).map(|()| path)
+    }
+
+    /// Returns a token that is valid for at least twelve more hours. A new one is registered by `running`. Without that, the seed of
+    /// the control plane must carry it.
+    ///
+    /// # Errors
+    /// The control plane cannot be reached.
+    pub fn token(&self, running: Option<&Kubectl>) -> io::Result<BootstrapToken> {
+        let path = self.folder.join("token.json");
+        let known = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<BootstrapToken>(&json).ok());
+        if let Some(known) = known.filter(|known| now() < known.made + BootstrapToken::FRESH) {
+            return Ok(known);
+        }
+        let token = BootstrapToken::generate()?;
+        if let Some(kubectl) = running {
+            let ends = OffsetDateTime::now_utc() + Duration::hours(BootstrapToken::HOURS.cast_signed());
+            let (id, secret) = token.text.split_once('.').unwrap_or_default();
+            let data = json!({
+                "token-id": id, "token-secret": secret, "auth-extra-groups": "system:bootstrappers:kubeadm:default-node-token",
+                "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
+                "expiration": format!("{}T{:02}:{:02}:00Z", ends.date(), ends.hour(), ends.minute()),
+            });
+            let name = json!({"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"});
+            let object = json!({"apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token", "metadata": name,
+                "stringData": data});
+            kubectl.create(&object).failing_to("register a bootstrap token")?;
+        }
+        write_secret(&path, &serde_json::to_vec(&token)?).map(|()| token)
+    }
+}
+
+fn parameters(name: &str, days: i64) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    // The clock of a new machine may be behind.
+    parameters.not_before = OffsetDateTime::now_utc() - Duration::hours(1);
+    parameters.not_after = parameters.not_before + Duration::days(days);
+    parameters
+}

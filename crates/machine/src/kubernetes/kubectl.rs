@@ -1,0 +1,83 @@
+use std::collections::BTreeMap;
+use std::io::{self, Seek as _, Write as _};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use icefield_spec::Name;
+use serde_json::Value;
+
+use crate::system::{Failing as _, run, run_with};
+
+/// The program `kubectl` with the kubeconfig of one cluster. The user's present context is never used: it may be another cluster.
+#[derive(Debug, Clone)]
+pub struct Kubectl {
+    /// The kubeconfig.
+    pub kubeconfig: PathBuf,
+}
+
+impl Kubectl {
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new("kubectl");
+        command.arg("--kubeconfig").arg(&self.kubeconfig).arg("--request-timeout=30s").args(arguments);
+        command
+    }
+
+    /// Returns all nodes, each with true unless its kubelet has fallen silent.
+    ///
+    /// # Errors
+    /// The API server does not answer.
+    pub fn nodes(&self) -> io::Result<BTreeMap<String, bool>> {
+        const COLUMNS: &str =
+            r#"jsonpath={range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
+        let output = self.command(&["get", "nodes", "--output", COLUMNS]).stdin(Stdio::null()).output();
+        let output = output.failing_to("start kubectl")?;
+        if !output.status.success() {
+            return Err(io::Error::other(
+                String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().to_owned(),
+            ));
+        }
+        let text = String::from_utf8_lossy(&output.stdout);
+        let nodes = text.lines().filter_map(|line| line.split_once(' '));
+        Ok(nodes.map(|(name, ready)| (name.to_owned(), ready != "Unknown")).collect())
+    }
+
+    /// Evicts the pods of nodes, within their disruption budgets.
+    ///
+    /// # Errors
+    /// A pod has no controller, or is still there after `timeout`.
+    pub fn drain(&self, nodes: &[Name], timeout: Duration) -> io::Result<()> {
+        let timeout = format!("--timeout={}s", timeout.as_secs().max(1));
+        self.on_nodes(&["drain", "--ignore-daemonsets", "--delete-emptydir-data", &timeout], nodes)
+    }
+
+    /// Lets nodes take pods again.
+    ///
+    /// # Errors
+    /// The API server does not answer.
+    pub fn uncordon(&self, nodes: &[Name]) -> io::Result<()> {
+        self.on_nodes(&["uncordon"], nodes)
+    }
+
+    /// Deletes nodes.
+    ///
+    /// # Errors
+    /// The API server does not answer.
+    pub fn delete(&self, nodes: &[Name]) -> io::Result<()> {
+        self.on_nodes(&["delete", "node", "--ignore-not-found"], nodes)
+    }
+
+    fn on_nodes(&self, arguments: &[&str], nodes: &[Name]) -> io::Result<()> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        run(self.command(arguments).args(nodes.iter().map(Name::as_str))).map(drop)
+    }
+
+    pub(super) fn create(&self, object: &Value) -> io::Result<()> {
+        let mut input = tempfile::tempfile()?;
+        input.write_all(object.to_string().as_bytes())?;
+        input.rewind()?;
+        run_with(&mut self.command(&["create", "--filename", "-"]), input.into()).map(drop)
+    }
+}

@@ -1,0 +1,7 @@
+//! The operator's side of Kubernetes machines: the authority of a declared control plane, and `kubectl`.
+
+mod authority;
+mod kubectl;
+
+pub use self::authority::{BootstrapToken, KubernetesAuthority};
+pub use self::kubectl::Kubectl;

@@ -1,0 +1,33 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// The part of a seed that makes its machine serve Kubernetes. The seed's only server is then the API server, and its token is a
+/// bootstrap token.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct KubernetesSeed {
+    /// The hash of the public key of the cluster's authority.
+    pub ca_hash: String,
+    /// The node's labels.
+    pub labels: BTreeMap<String, String>,
+    /// The node's taints, as `KEY` or `KEY=VALUE`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub taints: BTreeSet<String>,
+    /// The means to found the cluster, if the machine is its control plane.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub control_plane: Option<ControlPlaneSeed>,
+}
+
+/// The means to found a Kubernetes cluster.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlPlaneSeed {
+    /// The addresses of pods.
+    pub pods: String,
+    /// The addresses of services.
+    pub services: String,
+    /// The authority's certificate, in PEM.
+    pub certificate: String,
+    /// The authority's key, in PEM.
+    pub key: String,
+}

@@ -1,0 +1,93 @@
+//! The lines that `plan -json` and `apply -json` print.
+
+use icefield_infra::MachineAddress;
+use serde_json::Value;
+
+use super::{Action, TerraformError};
+
+/// A step of an apply that is done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Completed {
+    /// The address of the resource.
+    pub address: String,
+    /// The machine that it is, or that it is a part of.
+    pub machine: Option<MachineAddress>,
+    /// The step. A replacement is a deletion and a creation.
+    pub action: Action,
+}
+
+/// The errors of a run. Hundreds of machines fail for the same reason, so those with the same summary are told once.
+pub(super) struct Messages {
+    /// The texts that must not be shown. Providers and provisioners may repeat them in an error.
+    secrets: Vec<String>,
+    errors: Vec<RepeatedError>,
+    /// The number of errors that are of further kinds.
+    dropped: usize,
+}
+
+#[derive(Debug)]
+struct RepeatedError {
+    summary: String,
+    /// The detail and the resource of the first one.
+    detail: String,
+    address: Option<String>,
+    count: usize,
+}
+
+impl Messages {
+    const KINDS: usize = 5;
+    const LONGEST: usize = 1_500;
+
+    pub(super) const fn hiding(secrets: Vec<String>) -> Self {
+        Self { secrets, errors: Vec::new(), dropped: 0 }
+    }
+
+    /// Notes an error, or returns a step that is done.
+    pub(super) fn read(&mut self, line: &[u8]) -> Option<Completed> {
+        let message: Value = serde_json::from_slice(line).ok()?;
+        let hidden =
+            |text: &str| self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(secret)"));
+        let text = |value: &Value| {
+            value.as_str().map(|text| hidden(text).trim().chars().take(Self::LONGEST).collect::<String>())
+        };
+        if message["type"] == "apply_complete" {
+            let resource = &message["hook"]["resource"];
+            let machine = resource["resource_name"].as_str().zip(resource["resource_key"].as_str());
+            let machine = machine.and_then(|(name, key)| MachineAddress::parse(name, key));
+            let action = Action::of(&[text(&message["hook"]["action"])?])?;
+            return Some(Completed { address: text(&resource["addr"])?, machine, action });
+        }
+        let diagnostic = Some(&message["diagnostic"]).filter(|diagnostic| diagnostic["severity"] == "error")?;
+        let summary = text(&diagnostic["summary"])?;
+        if let Some(known) = self.errors.iter_mut().find(|known| known.summary == summary) {
+            known.count += 1;
+        } else if self.errors.len() < Self::KINDS {
+            let (detail, address) = (text(&diagnostic["detail"]).unwrap_or_default(), text(&diagnostic["address"]));
+            let address = address.or_else(|| text(&diagnostic["snippet"]["context"]));
+            self.errors.push(RepeatedError { summary, detail, address, count: 1 });
+        } else {
+            self.dropped += 1;
+        }
+        None
+    }
+
+    /// Returns the error of a run that has failed. `otherwise` is the reason if it has printed none.
+    pub(super) fn into_error(self, command: &str, state: &str, otherwise: String) -> TerraformError {
+        if let Some(lock) = self.errors.iter().find(|error| error.summary.contains("acquiring the state lock")) {
+            let is_fact =
+                |line: &&str| ["ID:", "Operation:", "Who:", "Created:"].iter().any(|key| line.starts_with(key));
+            let facts: Vec<&str> = lock.detail.lines().map(str::trim).filter(is_fact).collect();
+            let holder = if facts.is_empty() { lock.detail.clone() } else { facts.join("\n") };
+            return TerraformError::Locked { state: state.into(), holder };
+        }
+        let reason = |RepeatedError { summary, detail, address, count }| {
+            let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+            let subject = address.map(|address| format!("{address}{others}: ")).unwrap_or_default();
+            format!("{subject}{summary}\n{detail}")
+        };
+        let mut reasons: Vec<String> = self.errors.into_iter().map(reason).collect();
+        reasons.extend((self.dropped > 0).then(|| format!("and {} more errors", self.dropped)));
+        reasons.extend(reasons.is_empty().then_some(otherwise));
+        TerraformError::Failed { command: command.into(), state: state.into(), reasons }
+    }
+}

@@ -1,0 +1,215 @@
+//! Runs OpenTofu or Terraform in the folders of its states.
+//!
+//! Terraform forgets what it is making at the moment when it is killed. So it writes to files and not to pipes, ignores a closed
+//! terminal, and goes on if this process is killed. Ctrl-C reaches it as usual, and lets it stop in order.
+
+mod messages;
+mod plan;
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use icefield_client::write_secret;
+use icefield_infra::State;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use self::messages::Completed;
+use self::messages::Messages;
+pub use self::plan::{Action, Change, Plan};
+use crate::system::{Failing as _, tail};
+
+/// The file with the last plan of a state.
+const PLAN: &str = "plan";
+const LOCK_FILE: &str = ".terraform.lock.hcl";
+
+/// The reason why Terraform has not done its work.
+#[derive(Debug, thiserror::Error)]
+pub enum TerraformError {
+    /// Another command works in the same folder.
+    #[error("another command, or the Terraform that it has started, works in {}", .0.display())]
+    Busy(PathBuf),
+    /// The backend has locked the state for somebody else.
+    #[error("somebody else holds the state {state}")]
+    Locked {
+        /// The state.
+        state: String,
+        /// Terraform's description of the lock.
+        holder: String,
+    },
+    /// The program has failed.
+    #[error("Terraform cannot {command} the state {state}")]
+    Failed {
+        /// Its subcommand.
+        command: String,
+        /// The state.
+        state: String,
+        /// Its reasons.
+        reasons: Vec<String>,
+    },
+    /// A file cannot be used.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The program, and the folder with a folder for each state. Only one at a time can have a folder.
+pub struct Terraform {
+    program: PathBuf,
+    folder: PathBuf,
+    /// The environment variables that it gets besides ours. They hold secrets.
+    variables: Vec<(String, String)>,
+    lock: File,
+}
+
+impl Terraform {
+    /// Takes `folder`, which only its owner can read. `variables` are Terraform's, by name.
+    ///
+    /// # Errors
+    /// The folder cannot be made, or is in use.
+    pub fn open(
+        program: PathBuf,
+        folder: &Path,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, TerraformError> {
+        let folder = std::path::absolute(folder)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder.join("providers"));
+        let lock = made.and_then(|()| File::options().append(true).create(true).read(true).open(folder.join(".lock")));
+        let lock = lock.failing_to(format_args!("use {}", folder.display()))?;
+        lock.try_lock().map_err(|_| TerraformError::Busy(folder.clone()))?;
+        let variables = variables.into_iter().map(|(name, value)| (format!("TF_VAR_{name}"), value)).collect();
+        Ok(Self { program, folder, variables, lock })
+    }
+
+    /// Returns the folder of a state.
+    pub fn folder(&self, state: &str) -> PathBuf {
+        self.folder.join(state)
+    }
+
+    /// Writes a state's configuration and the values from the main state, and installs its providers if they have changed.
+    ///
+    /// # Errors
+    /// A provider or the backend cannot be reached.
+    pub fn configure(&self, state: &str, configuration: &str, shared: Option<&Value>) -> Result<(), TerraformError> {
+        let folder = self.folder(state);
+        fs::create_dir_all(folder.join(".terraform"))?;
+        fs::write(folder.join(State::FILE), configuration)?;
+        let values = folder.join("shared.auto.tfvars.json");
+        match shared {
+            Some(shared) => write_secret(&values, shared.to_string().as_bytes())?,
+            None => drop(fs::remove_file(values)),
+        }
+        let needs = serde_json::from_str::<Value>(configuration).map_err(io::Error::other)?["terraform"].take();
+        let (needs, mark) = (format!("{}\n{needs}\n", self.program.display()), folder.join(".terraform/icefield"));
+        if fs::read_to_string(&mark).is_ok_and(|known| known == needs) {
+            return Ok(());
+        }
+        // All states use the versions that the main one has chosen, and so the same copy of each provider.
+        let has_versions =
+            state != State::MAIN && fs::copy(self.folder(State::MAIN).join(LOCK_FILE), folder.join(LOCK_FILE)).is_ok();
+        self.run(
+            state,
+            &["init", "-input=false", if has_versions { "-upgrade=false" } else { "-upgrade" }],
+            &mut |_| {},
+        )?;
+        Ok(fs::write(mark, needs)?)
+    }
+
+    /// Plans a state, and keeps the plan for [`Terraform::apply`]. The resources at the addresses in `replace` are made anew.
+    ///
+    /// # Errors
+    /// The configuration is refused, the state is locked, or a cloud does not answer.
+    pub fn plan(&self, state: &str, replace: &[String]) -> Result<Plan, TerraformError> {
+        let replace: Vec<String> = replace.iter().map(|address| format!("-replace={address}")).collect();
+        let mut arguments = vec!["plan", "-json", "-input=false", "-out", PLAN];
+        arguments.extend(replace.iter().map(String::as_str));
+        self.run(state, &arguments, &mut |_| {})?;
+        Ok(Plan::of(self.ask(state, &["show", "-json", PLAN])?))
+    }
+
+    /// Carries out the last plan of a state, and tells `completed` of each step.
+    ///
+    /// # Errors
+    /// A step has failed. The state has all that was done.
+    pub fn apply(&self, state: &str, completed: &mut dyn FnMut(Completed)) -> Result<(), TerraformError> {
+        let result = self.run(state, &["apply", "-json", "-input=false", PLAN], completed);
+        self.forget_plan(state);
+        result.map(drop)
+    }
+
+    /// Deletes the last plan of a state, which holds the values of secrets.
+    pub fn forget_plan(&self, state: &str) {
+        let _ = fs::remove_file(self.folder(state).join(PLAN));
+    }
+
+    /// Reads an output of the main state.
+    ///
+    /// # Errors
+    /// The state was never applied.
+    pub fn output<T: DeserializeOwned>(&self, name: &str) -> Result<T, TerraformError> {
+        self.ask(State::MAIN, &["output", "-json", name])
+    }
+
+    fn ask<T: DeserializeOwned>(&self, state: &str, arguments: &[&str]) -> Result<T, TerraformError> {
+        let path = self.run(state, arguments, &mut |_| {})?;
+        let answer = fs::read(&path)?;
+        fs::remove_file(path)?;
+        Ok(serde_json::from_slice(&answer).failing_to("read Terraform's answer")?)
+    }
+
+    /// Runs a subcommand to its end, and returns the file with its output.
+    fn run(
+        &self,
+        state: &str,
+        arguments: &[&str],
+        completed: &mut dyn FnMut(Completed),
+    ) -> Result<PathBuf, TerraformError> {
+        let (folder, subcommand) = (self.folder(state), arguments[0]);
+        let [log, errors] = ["log", "errors"].map(|ending| folder.join(format!("{subcommand}.{ending}")));
+        let mut command = Command::new("nohup");
+        command.arg(&self.program).args([subcommand, "-no-color"]).args(&arguments[1..]).current_dir(&folder);
+        command.envs(self.variables.iter().cloned()).env("TF_IN_AUTOMATION", "1").env("CHECKPOINT_DISABLE", "1");
+        command
+            .env("TF_PLUGIN_CACHE_DIR", self.folder.join("providers"))
+            .env_remove("TF_DATA_DIR")
+            .env_remove("TF_WORKSPACE");
+        // With Go's default, a third of a plan's time is spent on collecting garbage.
+        command.env("GOGC", "400").env("GOMEMLIMIT", "2GiB");
+        // With the lock as its input, the folder stays taken until it has ended, even after this process.
+        command.stdin(self.lock.try_clone()?).stdout(File::create(&log)?).stderr(File::create(&errors)?);
+        let mut child = command.spawn().failing_to(format_args!("start {}", self.program.display()))?;
+        let secrets =
+            self.variables.iter().filter(|(name, value)| name.starts_with("TF_VAR_secret_") && !value.is_empty());
+        let mut messages = Messages::hiding(secrets.map(|(_, value)| value.clone()).collect());
+        let status = if subcommand == "apply" {
+            let (mut reader, mut line) = (BufReader::new(File::open(&log)?), Vec::new());
+            loop {
+                let status = child.try_wait()?;
+                // The last line may be half written.
+                while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
+                    messages.read(&std::mem::take(&mut line)).into_iter().for_each(&mut *completed);
+                }
+                match status {
+                    Some(status) => break status,
+                    None => std::thread::sleep(Duration::from_millis(50)),
+                }
+            }
+        } else {
+            child.wait()?
+        };
+        if status.success() {
+            return Ok(log);
+        }
+        if subcommand == "plan" {
+            BufReader::new(File::open(&log)?)
+                .split(b'\n')
+                .map_while(Result::ok)
+                .for_each(|line| drop(messages.read(&line)));
+        }
+        let rest = Some(tail(&File::open(errors)?, 4 << 10)?).filter(|text| !text.is_empty());
+        Err(messages.into_error(subcommand, state, rest.unwrap_or_else(|| format!("it has ended with {status}"))))
+    }
+}

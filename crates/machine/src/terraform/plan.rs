@@ -1,0 +1,161 @@
+//! The plan of one state, read from `show -json`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_infra::MachineAddress;
+use icefield_spec::Name;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The arguments that providers change in place by switching a machine off. Terraform would do that to a whole pool at once.
+const NEED_A_STOP: [&str; 6] = ["instance_type", "server_type", "machine_type", "size", "cpu", "memory"];
+
+/// The change of one resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Action {
+    /// It stays as it is.
+    Keep,
+    /// It is made.
+    Create,
+    /// It is changed in place.
+    Update,
+    /// It is destroyed and made anew.
+    Replace,
+    /// It is destroyed.
+    Destroy,
+}
+
+impl Action {
+    /// Reads Terraform's words for a change; `None` for the reading of a data source.
+    pub(super) fn of(words: &[String]) -> Option<Self> {
+        Some(match words {
+            [word] if word == "read" => return None,
+            [word] if word == "no-op" || word == "noop" => Self::Keep,
+            [word] if word == "create" => Self::Create,
+            [word] if word == "update" => Self::Update,
+            [_] => Self::Destroy,
+            _ => Self::Replace,
+        })
+    }
+
+    /// Returns true if the resource that exists now is gone afterwards.
+    pub const fn destroys(self) -> bool {
+        matches!(self, Self::Replace | Self::Destroy)
+    }
+}
+
+/// A resource in a plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// Its address.
+    pub address: String,
+    /// The machine that it is, or that it is a part of.
+    pub machine: Option<MachineAddress>,
+    /// The change. A machine that would be stopped for an update is to be replaced instead.
+    pub action: Action,
+    /// The names of the arguments that lead to an update or a replacement. Their values may be secret.
+    pub arguments: Vec<String>,
+}
+
+/// The plan of one state.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    /// All resources.
+    pub changes: Vec<Change>,
+    /// True if an output changes.
+    pub changes_outputs: bool,
+    /// The further states that the last apply of the main state knew.
+    pub former_states: Vec<Name>,
+    /// The values for the further states; `None` if some are known only after the apply.
+    pub shared: Option<Value>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct PlanJson {
+    #[serde(default)]
+    resource_changes: Vec<ResourceJson>,
+    #[serde(default)]
+    output_changes: BTreeMap<String, ChangeJson>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ResourceJson {
+    address: String,
+    mode: String,
+    name: String,
+    #[serde(default)]
+    index: Value,
+    /// Set for an object that is left over from a replacement.
+    deposed: Option<String>,
+    change: ChangeJson,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ChangeJson {
+    actions: Vec<String>,
+    before: Value,
+    after: Value,
+    after_unknown: Value,
+    replace_paths: Vec<Vec<Value>>,
+}
+
+impl Plan {
+    pub(super) fn of(mut json: PlanJson) -> Self {
+        let changes_outputs = json.output_changes.values().any(|change| change.actions != ["no-op"]);
+        let former_states =
+            json.output_changes.remove("states").and_then(|states| serde_json::from_value(states.before).ok());
+        let shared = json.output_changes.remove("shared").filter(|shared| !has_true(&shared.after_unknown));
+        Self {
+            changes: json.resource_changes.into_iter().filter_map(Change::of).collect(),
+            changes_outputs,
+            former_states: former_states.unwrap_or_default(),
+            shared: shared.map(|shared| shared.after),
+        }
+    }
+
+    /// Returns true if an apply would do nothing.
+    pub fn is_empty(&self) -> bool {
+        !self.changes_outputs && self.changes.iter().all(|change| change.action == Action::Keep)
+    }
+
+    /// Iterates over the machines, each with its change.
+    pub fn machines(&self) -> impl Iterator<Item = (&MachineAddress, &Change)> {
+        let with_machine = self.changes.iter().filter_map(|change| Some((change.machine.as_ref()?, change)));
+        with_machine.filter(|(machine, _)| machine.is_machine)
+    }
+}
+
+impl Change {
+    fn of(json: ResourceJson) -> Option<Self> {
+        let ResourceJson { address, mode, name, index, deposed, change } = json;
+        let mut action = Action::of(&change.actions).filter(|_| mode == "managed")?;
+        let machine = index.as_str().filter(|_| deposed.is_none()).and_then(|key| MachineAddress::parse(&name, key));
+        let arguments: BTreeSet<String> = match action {
+            Action::Replace => {
+                change.replace_paths.iter().filter_map(|path| Some(path.first()?.as_str()?.into())).collect()
+            }
+            Action::Update => {
+                let all = change.before.as_object().into_iter().flatten();
+                let changed = all.filter(|(key, before)| change.after.get(key).is_some_and(|after| after != *before));
+                changed.map(|(key, _)| key.clone()).collect()
+            }
+            Action::Keep | Action::Create | Action::Destroy => BTreeSet::new(),
+        };
+        if machine.as_ref().is_some_and(|machine| machine.is_machine)
+            && NEED_A_STOP.iter().any(|key| arguments.contains(*key))
+        {
+            action = Action::Replace;
+        }
+        Some(Self { address, machine, action, arguments: arguments.into_iter().collect() })
+    }
+}
+
+fn has_true(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_true),
+        Value::Object(entries) => entries.values().any(has_true),
+        other => *other == true,
+    }
+}
