@@ -14,7 +14,7 @@ use crate::observe::{Observations, is_healthy};
 ///
 /// A replica also counts as serving while this server has not heard of its node yet: a new leader must not remove
 /// working endpoints because it has no heartbeats yet. Those that a rollout has just placed there may still be starting, so
-/// they are left out, unless they are more than half of the endpoints.
+/// they are left out if the service can spare them.
 pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> Endpoints {
     Endpoints::new(serving(state, seen, service))
 }
@@ -35,12 +35,14 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
         Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols, zone: None, weight: None })
     };
     let mut all: Vec<Endpoint> = serving.filter_map(endpoint).collect();
-    if let Some(rollout) = record.map(|record| &record.rollout) {
+    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service)).filter(|declared| !declared.daemon);
+    if let Some((rollout, declared)) = record.map(|record| &record.rollout).zip(declared) {
         let may_be_starting = |endpoint: &Endpoint| {
             let is_new = rollout.surge.contains(&endpoint.index) || rollout.advanced.contains(&endpoint.index);
             is_new && seen.node(endpoint.node.as_str()).is_none()
         };
-        if all.iter().filter(|endpoint| may_be_starting(endpoint)).count() * 2 <= all.len() {
+        let needed = declared.replicas.saturating_sub(declared.update.unavailable()).max(1);
+        if all.iter().filter(|endpoint| !may_be_starting(endpoint)).count() >= needed as usize {
             all.retain(|endpoint| !may_be_starting(endpoint));
         }
     }
@@ -148,7 +150,7 @@ mod tests {
         advance(&mut sample, 1);
         assert_eq!(indexes(&sample, &seen), [1, 2]);
         advance(&mut sample, 2);
-        assert_eq!(indexes(&sample, &seen), [0, 1, 2], "one replica could not bear all calls");
+        assert_eq!(indexes(&sample, &seen), [0, 1, 2], "it cannot spare two");
         advance(&mut sample, 1);
         seen.heartbeat(&name("n1"), heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 0)]), time(1));
         assert_eq!(indexes(&sample, &seen), [0, 2]);
