@@ -27,6 +27,7 @@ mod dev;
 mod discovery;
 mod drains;
 mod drivers;
+mod elsewhere;
 mod faults;
 mod gateway;
 mod images;

@@ -9,7 +9,7 @@
 # Start it with `icefield dev examples/shop`, then open https://shop.localhost:8443/ and the dashboard.
 # After `icefield apply examples/shop -D release=faulty`, orders fail.
 
-load("lib.star", "python_service")
+load("lib.star", "python", "python_service")
 
 cluster("shop")
 
@@ -45,7 +45,7 @@ python_service("store", tier = "back", replicas = 1, volumes = {"data": volume()
 
 # Runs once for each form that the tables are to have, before anything that needs it.
 migrate = job("migrate",
-    run = exec(["python3", "migrate.py"]),
+    run = python("migrate"),
     env = {"SCHEMA": var("schema", default = "1")} | password,
     uses = ["store"],
     after = ["store"],
@@ -70,7 +70,7 @@ namespace("batch", cpu = 1)
 # what customers wait for.
 service(
     "worker",
-    run = exec(["python3", "worker.py"]),
+    run = python("worker"),
     replicas = var("workers", default = 2),
     cpu = "200m",
     memory = "64MiB",
@@ -88,7 +88,7 @@ service(
 # One on every machine, each with a file of its own that stays there.
 service(
     "monitor",
-    run = exec(["python3", "monitor.py"]),
+    run = python("monitor"),
     daemon = True,
     cpu = "50m",
     memory = "32MiB",

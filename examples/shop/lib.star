@@ -1,10 +1,16 @@
 # What the shop's web programs have in common.
 
+def python(program):
+    """Runs PROGRAM.py: with the machine's Python, or on Kubernetes and Nomad in a container."""
+    if var("platform", default = "icefield") == "icefield":
+        return exec(["python3", program + ".py"])
+    return container("docker.io/library/python:3.13-slim", ["python3", "/shop/%s.py" % program], mounts = {"/shop": folder(".")})
+
 def python_service(name, tier, replicas, uses = [], after = [], env = {}, volumes = {}, update = rolling(deadline = "30s")):
     """Runs NAME.py on machines of a tier, with a port, a health check and metrics. What it uses is there before it is."""
     service(
         name,
-        run = exec(["python3", name + ".py"]),
+        run = python(name),
         replicas = replicas,
         cpu = "200m",
         memory = "64MiB",

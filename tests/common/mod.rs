@@ -307,3 +307,21 @@ pub(crate) fn request_with(url: &str, method: &str, more: &str, body: &str) -> (
     let code = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
     (code, answer.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.to_owned()))
 }
+
+/// Finds a program. Without it, reports that the running test is skipped.
+pub(crate) fn program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).map(|folder| folder.join(name)).find(|path| path.is_file());
+    if found.is_none() {
+        skip(&format!("{}: {name} is missing", std::thread::current().name().unwrap_or_default()));
+    }
+    found
+}
+
+/// Runs a command, expects success, and returns its output.
+pub(crate) fn output(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    assert!(output.status.success(), "{command:?}: {out}{errors}");
+    out
+}

@@ -4,6 +4,7 @@
 mod abuse;
 mod activation;
 mod agent_idle;
+mod bridge;
 mod cache;
 mod compile;
 mod connection;
@@ -255,6 +256,9 @@ enum Figure {
     /// One pool of many machines: goals one evaluation for its image, 1,000 seeds written and 1,000 boots answered each
     /// second on one core, and 2 s from an agent's first start to a ready node
     Machines(machines::MachinesArguments),
+    /// Pending pods with the bridge and with the scheduler of Kubernetes alone: goals no slower, and a fifth less cost.
+    /// Manifests of 1,000 services: goal 1 s. Needs etcd, kube-apiserver and kube-scheduler
+    Bridge(bridge::BridgeArguments),
     /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),
@@ -361,6 +365,11 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             }
             Figure::Drivers(figure) => drivers::run(common, figure),
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
+            // Its client blocks, which a thread of the runtime may not.
+            Figure::Bridge(arguments) => {
+                let measure = || bridge::measure(common, arguments).map_err(|failure| failure.to_string());
+                print(common, &std::thread::scope(|scope| scope.spawn(measure).join()).map_err(|_| "it has panicked")??)
+            }
             Figure::Push(arguments) => print(common, &push::measure(common, arguments).await?),
             Figure::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),
             Figure::RightSize(arguments) => print(common, &right_size::measure(common, arguments).await?),

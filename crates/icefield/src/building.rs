@@ -319,3 +319,13 @@ pub(crate) fn build_services(spec: &mut Spec, folder: &Path, build: &BuildArgume
     build.build(spec, &scope, &view)?;
     Ok(())
 }
+
+/// Builds only what Nix builds of them.
+pub(crate) fn build_closures(spec: &mut Spec, folder: &Path, build: &BuildArguments) -> Result<(), CommandError> {
+    if is_needed(spec, false) {
+        let scope = Scope { folder, bases: false };
+        let builds = build.with_nix(&scope, &BuildView::new(build.logs), |scope, nix| targets(spec, scope, nix))?;
+        fill_in(spec, &builds.built);
+    }
+    Ok(())
+}

@@ -28,6 +28,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
             "cache",
             "compile",
             "xds",
+            "bridge",
         ],
     ),
     ("Administer a cluster", &["token", "security", "audit", "backup", "restore", "recover", "ca"]),

@@ -30,10 +30,7 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
     if status.revision.as_ref() != Some(revision) {
         return Progress::Superseded;
     }
-    let mut waiting = Vec::new();
-    let mut asking = 0;
-    let mut following = 0;
-    let mut failed = Vec::new();
+    let Tally { mut waiting, mut asking, mut following, mut failed } = Tally::default();
     let mut unplaceable = 0;
     for service in &status.services {
         let without_place = if allow_unplaced { fits_nowhere(service) } else { 0 };
@@ -68,14 +65,35 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
             Err(line) => failed.push(line),
         }
     }
-    // A failure is final only when nothing else is under way, so that the message also tells how a rollback ended.
-    match (waiting.is_empty(), failed.is_empty()) {
-        (true, true) => Progress::Done { unplaceable },
-        (true, false) => Progress::Failed(failed),
-        // A service or a job that comes after a failed one never begins.
-        (false, false) if following == waiting.len() => Progress::Failed([failed, waiting].concat()),
-        (false, true) if asking > 0 && asking + following == waiting.len() => Progress::NeedsApproval(waiting),
-        (false, _) => Progress::Waiting([failed, waiting].concat()),
+    Tally { waiting, asking, following, failed }.progress(unplaceable)
+}
+
+/// The services, bases and jobs that are not as declared.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    /// A line for each that is still changing.
+    pub(crate) waiting: Vec<String>,
+    /// The number of those that wait for a person.
+    pub(crate) asking: usize,
+    /// The number of those that wait for another one.
+    pub(crate) following: usize,
+    /// A line for each that has failed.
+    pub(crate) failed: Vec<String>,
+}
+
+impl Tally {
+    /// Returns the progress of all together.
+    pub(crate) fn progress(self, unplaceable: usize) -> Progress {
+        let Self { waiting, asking, following, failed } = self;
+        // A failure is final only when nothing else is under way, so that the message also tells how a rollback ended.
+        match (waiting.is_empty(), failed.is_empty()) {
+            (true, true) => Progress::Done { unplaceable },
+            (true, false) => Progress::Failed(failed),
+            // A service or a job that comes after a failed one never begins.
+            (false, false) if following == waiting.len() => Progress::Failed([failed, waiting].concat()),
+            (false, true) if asking > 0 && asking + following == waiting.len() => Progress::NeedsApproval(waiting),
+            (false, _) => Progress::Waiting([failed, waiting].concat()),
+        }
     }
 }
 

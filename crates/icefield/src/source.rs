@@ -82,6 +82,12 @@ impl Source {
         Self { path: folder.join(ROOT_FILE), variables, team: None, text }
     }
 
+    /// Sets a variable, unless the command line has.
+    pub(crate) fn with_default(mut self, name: &str, value: &str) -> Self {
+        self.variables.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        self
+    }
+
     /// Makes it the file of a team, if there is one.
     pub(crate) fn of_team(self, team: Option<TeamContext>) -> Self {
         Self { team, ..self }

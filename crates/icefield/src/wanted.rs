@@ -12,6 +12,7 @@ use crate::builders::BuildersArgs;
 use crate::building::{BuildArguments, build_services};
 use crate::command_error::CommandError;
 use crate::connect;
+use crate::platform::{self, Intent, KubernetesArgs, OnArgs, Platform, kubernetes, nomad};
 use crate::selection::Selection;
 use crate::source::{Source, variables};
 
@@ -31,9 +32,35 @@ pub(crate) struct WantedArgs {
     /// Take over the services and jobs that another declaration has under the same names. They go on running
     #[arg(long)]
     take_over: bool,
+    #[command(flatten)]
+    pub(crate) on: OnArgs,
+    #[command(flatten)]
+    kubernetes: KubernetesArgs,
 }
 
 impl WantedArgs {
+    /// Plans or applies the file on another platform.
+    pub(crate) fn deploy(
+        &self,
+        platform: Platform,
+        build: &BuildArguments,
+        allow_unplaced: bool,
+        intent: Intent,
+    ) -> Result<u8, CommandError> {
+        if self.version.is_some() || !self.only.is_empty() || self.part.declaration.is_some() {
+            return Err(platform::unsupported("--version, --only or --declaration", platform));
+        }
+        let loaded = platform::load(platform, &self.source, build)?;
+        connect::runtime()?.block_on(async {
+            match platform {
+                Platform::Kubernetes => {
+                    kubernetes::deploy((&self.on, &self.kubernetes), &loaded, self.take_over, intent).await
+                }
+                Platform::Nomad => nomad::deploy(&self.on, &loaded, (self.take_over, allow_unplaced), intent).await,
+            }
+        })
+    }
+
     /// Evaluates and builds the file, or fetches the earlier version. With `--only`, it also returns the selection.
     pub(crate) fn request(
         &self,

@@ -129,10 +129,13 @@ fn validate(session: &Session<'_>, root: &str) {
     }
 }
 
+/// The variable that commands for other platforms set to `kubernetes` or `nomad`. No file has to read it.
+pub const PLATFORM_VARIABLE: &str = "platform";
+
 /// Returns a warning for each given variable that no file reads. Its name is probably misspelt.
 fn unread_vars(session: &Session<'_>) -> Vec<Diagnostic> {
     let read = session.read_vars.borrow();
-    let unread = session.vars.iter().filter(|(name, _)| !read.contains(*name));
+    let unread = session.vars.iter().filter(|(name, _)| !read.contains(*name) && *name != PLATFORM_VARIABLE);
     let diagnostics = unread.map(|(name, value)| {
         let help = match nearest(name, read.iter().map(String::as_str)) {
             Some(near) => format!("did you mean -D {near}={value}?"),

@@ -67,7 +67,7 @@ mod worker;
 pub use diagnostic::{Diagnostic, Excerpt, Level, Note, Place};
 pub use docs::{FunctionDoc, ParameterDoc, docs};
 pub use edit::{Edit, edit};
-pub use evaluate::{Evaluation, evaluate};
+pub use evaluate::{Evaluation, PLATFORM_VARIABLE, evaluate};
 pub use folder::FolderLoader;
 pub use isolated::{Request, evaluate_isolated};
 pub use limits::Limits;

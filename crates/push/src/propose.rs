@@ -1,6 +1,6 @@
 //! Declarations for repositories that have none.
 
-use icefield_compose::{ProjectEntry, ProjectFiles};
+use icefield_import::compose::{ProjectEntry, ProjectFiles};
 use icefield_spec::{Name, PushPolicy, RepositoryName};
 
 use crate::PushError;
@@ -50,7 +50,7 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
         Ok(Proposal::Application { found, declaration: format!("cluster({})\n\n{services}", quote(name.as_str())) })
     };
     if let Some(found) = COMPOSE.into_iter().find(|file| has(file)) {
-        let converted = icefield_compose::convert(&read(found)?, name.as_str(), Some(name.as_str()), files);
+        let converted = icefield_import::compose::convert(&read(found)?, name.as_str(), Some(name.as_str()), files);
         let converted = converted.map_err(|error| PushError::refused(format!("{found} cannot be read: {error}")))?;
         return Ok(Proposal::Application { found, declaration: converted.declaration });
     }

@@ -1,6 +1,6 @@
 //! Measures the placement engine alone: its speed, and the number of its mistakes.
 
-mod checker;
+pub(crate) mod checker;
 mod fleet;
 mod large;
 mod memory;

@@ -13,6 +13,7 @@ use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::followed::Followed;
 use crate::paint::style;
+use crate::platform::{Intent, Platform};
 use crate::progress::{Progress, progress};
 use crate::render::LiveText;
 use crate::saved_plan::SavedPlan;
@@ -54,6 +55,11 @@ pub(crate) struct ApplyArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let wanted = &arguments.wanted;
+    if let Some(platform) = wanted.on.on {
+        let intent =
+            Intent::Apply { yes: arguments.yes, follow: (!arguments.no_wait).then(|| arguments.timeout.duration()) };
+        return wanted.deploy(platform, &arguments.build, arguments.allow_unplaced, intent);
+    }
     let saved = match wanted.version {
         Some(_) => None,
         None => SavedPlan::read(&wanted.source.file)?,
@@ -150,7 +156,7 @@ async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) 
             output::line("The cluster is as it declares.")?;
             Ok(0)
         }
-        Progress::Failed(reasons) => Err(failed("not all is as it declares", reasons)),
+        Progress::Failed(reasons) => Err(failed("not all is as it declares", reasons, None)),
         _ if arguments.no_wait => Ok(0),
         _ => follow_or_leave(client, &revision, scope, arguments).await,
     }
@@ -166,15 +172,19 @@ pub(crate) async fn standing_failure(
     scope.restrict(&mut status);
     let progress = status.revision.map(|revision| progress(&status, &revision, scope.allow_unplaced));
     Ok(match progress {
-        Some(Progress::Failed(reasons)) => Some(failed("not all is as it declares", reasons)),
+        Some(Progress::Failed(reasons)) => Some(failed("not all is as it declares", reasons, None)),
         _ => None,
     })
 }
 
 /// Returns an error that says what has failed, and how to try it again.
-fn failed(message: &str, reasons: Vec<String>) -> CommandError {
+fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandError {
     let first = reasons.first().and_then(|reason| reason.split_once(':')).map_or("", |(first, _)| first);
     let hint = match first.split_once(' ') {
+        _ if on == Some(Platform::Nomad) => "`nomad job status` shows more; applying the file tries it again".into(),
+        _ if on.is_some() => {
+            format!("`icefield rollout retry {} --on kubernetes` tries it again", first.trim_start_matches("job "))
+        }
         Some(("base", base)) => format!(
             "`icefield node history NODE` shows what became of a system on a node; `icefield rollout retry base/{base}` tries it again"
         ),
@@ -215,10 +225,38 @@ pub(crate) async fn follow(
     limit: Duration,
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
+    let (mut statuses, mut revision) = (StatusFollower::new(client), *revision);
+    let next = async |patience| {
+        let Some(mut status) = statuses.next(patience).await? else { return Ok(None) };
+        let progress = scope.progress(client, &mut status, &mut revision).await;
+        let table =
+            if matches!(progress, Progress::Waiting(_)) { String::new() } else { render::services(&status.services) };
+        Ok(Some(ProgressView { progress, table }))
+    };
+    follow_progress(None, AS_DECLARED, limit, live, next).await
+}
+
+/// The goal of an apply, in words.
+pub(crate) const AS_DECLARED: &str = "all is as declared";
+
+/// The progress of a cluster, with the table that is shown if that is its end.
+pub(crate) struct ProgressView {
+    pub(crate) progress: Progress,
+    pub(crate) table: String,
+}
+
+/// Shows what `next` returns until that is an end, or `limit` is over. `next` may wait for the time that it is given.
+/// `goal` is the sentence for a good end.
+pub(crate) async fn follow_progress(
+    on: Option<Platform>,
+    goal: &str,
+    limit: Duration,
+    live: &mut LiveText,
+    mut next: impl AsyncFnMut(Duration) -> Result<Option<ProgressView>, CommandError>,
+) -> Result<u8, CommandError> {
     let start = Instant::now();
-    let mut statuses = StatusFollower::new(client);
     let mut lines: Vec<String> = Vec::new();
-    let mut revision = *revision;
+    let option = on.map(|platform| format!(" --on {}", platform.name())).unwrap_or_default();
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
@@ -228,33 +266,33 @@ pub(crate) async fn follow(
                     limit.as_secs_f64()
                 ))
                 .code(UNFINISHED)
-                .hint("`icefield rollout status` shows how far it is"),
+                .hint(format!("`icefield rollout status{option}` shows how far it is")),
                 CommandError::cause,
             ));
         }
-        let Some(mut status) = statuses.next(left.min(Duration::from_secs(1))).await? else { continue };
-        match scope.progress(client, &mut status, &mut revision).await {
+        let Some(ProgressView { progress, table }) = next(left.min(Duration::from_secs(1))).await? else { continue };
+        match progress {
             Progress::Done { unplaceable } => {
-                live.show(&render::services(&status.services))?;
+                live.show(&table)?;
                 let took = start.elapsed().as_secs_f64();
                 let but =
                     if unplaceable > 0 { format!(", but {unplaceable} replicas fit nowhere") } else { String::new() };
-                live.note(&format!("{} all is as declared{but}, after {took:.1} s", style("✓").green()))?;
+                live.note(&format!("{} {goal}{but}, after {took:.1} s", style("✓").green()))?;
                 return Ok(0);
             }
             Progress::Failed(reasons) => {
-                live.show(&render::services(&status.services))?;
-                return Err(failed("the rollout failed", reasons));
+                live.show(&table)?;
+                return Err(failed("the rollout failed", reasons, on));
             }
             Progress::NeedsApproval(asking) => {
-                live.show(&render::services(&status.services))?;
+                live.show(&table)?;
                 let error = CommandError::new("it waits for a person's decision").code(UNFINISHED);
                 return Err(shortened(asking).into_iter().fold(error, CommandError::cause));
             }
             Progress::Superseded => {
-                return Err(
-                    CommandError::new("another spec was put in force meanwhile").hint("`icefield history` shows which")
-                );
+                let command = if on.is_some() { "status" } else { "history" };
+                let error = CommandError::new("another spec was put in force meanwhile");
+                return Err(error.hint(format!("`icefield {command}{option}` shows which")));
             }
             Progress::Waiting(waiting) => {
                 let marked = |line: String| format!("{} {line}\n", style("…").yellow());

@@ -12,17 +12,21 @@ use icefield_machine::install::AGENT_PORT;
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
-use icefield_spec::{Mesh, NixModule, ResolvedSpec, ServiceName, Spec};
+use icefield_platforms::kubernetes::{self, SecretKind, Version};
+use icefield_platforms::nomad;
+use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, ServiceName, Spec};
 
 use crate::args::SourceArgs;
 use crate::artefacts::Artefacts;
+use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
+use crate::platform::{self, KubernetesArgs, Platform};
 use crate::render::count;
 use crate::source::{Evaluated, Source};
 
-/// Writes files that configure nodes, clouds or monitoring
+/// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring
 ///
 /// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
 /// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
@@ -40,6 +44,16 @@ pub(crate) struct CompileArgs {
     /// Write the other replicas even if some fit nowhere
     #[arg(long)]
     allow_unplaced: bool,
+    /// The release of Kubernetes to write for
+    #[arg(long, value_name = "VERSION", default_value = "1.34", help_heading = "Other platforms")]
+    kubernetes_version: Version,
+    /// The namespace of Kubernetes for services without one [default: the cluster's name]
+    #[arg(long, value_name = "NAME", help_heading = "Other platforms")]
+    namespace: Option<Name>,
+    #[command(flatten)]
+    kubernetes: KubernetesArgs,
+    #[command(flatten)]
+    build: BuildArguments,
 }
 
 /// Returns the files that a spec gives for another program.
@@ -71,6 +85,12 @@ const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
     ),
 ];
 
+/// The other orchestrators, each with its summary.
+const PLATFORMS: [(Platform, &str); 2] = [
+    (Platform::Kubernetes, "Objects of Kubernetes, with --istio also of Istio, and a kustomization.yaml"),
+    (Platform::Nomad, "A job of Nomad for each service and job"),
+];
+
 const ENVOY: &str = "envoy";
 
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +99,7 @@ enum CompileFormat {
     Monitoring(Monitoring),
     Machines(MachineFiles, &'static str),
     Envoy,
+    Platform(Platform),
 }
 
 fn formats() -> impl TypedValueParser<Value = CompileFormat> {
@@ -86,7 +107,12 @@ fn formats() -> impl TypedValueParser<Value = CompileFormat> {
     let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
     let envoy = PossibleValue::new(ENVOY).help("A configuration of Envoy for each gateway");
     let machines = MACHINES.map(|(name, summary, ..)| PossibleValue::new(name).help(summary));
-    PossibleValuesParser::new(nodes.into_iter().chain(machines).chain([envoy]).chain(monitoring)).try_map(|name| {
+    let platforms = PLATFORMS.map(|(platform, summary)| PossibleValue::new(platform.name()).help(summary));
+    let all = nodes.into_iter().chain(platforms).chain(machines).chain([envoy]).chain(monitoring);
+    PossibleValuesParser::new(all).try_map(|name| {
+        if let Some((platform, _)) = PLATFORMS.iter().find(|(platform, _)| platform.name() == name) {
+            return Ok(CompileFormat::Platform(*platform));
+        }
         if let Some((.., files, function)) = MACHINES.iter().find(|(own, ..)| *own == name) {
             return Ok(CompileFormat::Machines(*files, function));
         }
@@ -105,16 +131,63 @@ pub(super) fn targets() -> impl TypedValueParser<Value = Target> {
 
 pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     let start = Instant::now();
-    let Evaluated { spec, infrastructure, .. } = Source::find(&arguments.source)?.load()?;
-    let spec = spec.resolve();
-    let target = match arguments.target {
-        CompileFormat::Nodes(target) => target,
-        CompileFormat::Monitoring(files) => return write_texts(files(&spec), &arguments.out, "slo()").map(|()| 0),
-        CompileFormat::Machines(files, function) => {
-            return write_texts(files(&spec, &infrastructure), &arguments.out, function).map(|()| 0);
-        }
-        CompileFormat::Envoy => return write_envoy(&spec, arguments).map(|()| 0),
+    let load = || {
+        Source::find(&arguments.source)?
+            .load()
+            .map(|Evaluated { spec, infrastructure, .. }| (spec.resolve(), infrastructure))
     };
+    match arguments.target {
+        CompileFormat::Nodes(target) => write_nodes(target, load()?, arguments, start),
+        CompileFormat::Monitoring(files) => write_texts(files(&load()?.0), &arguments.out, "slo()"),
+        CompileFormat::Machines(files, function) => {
+            let (spec, infrastructure) = load()?;
+            write_texts(files(&spec, &infrastructure), &arguments.out, function)
+        }
+        CompileFormat::Envoy => write_envoy(&load()?.0, arguments),
+        CompileFormat::Platform(platform) => write_platform(platform, arguments),
+    }
+    .map(|()| 0)
+}
+
+fn write_platform(platform: Platform, arguments: &CompileArgs) -> Result<(), CommandError> {
+    let loaded = platform::load(platform, &arguments.source, &arguments.build)?;
+    let files = match platform {
+        Platform::Kubernetes => {
+            let options =
+                arguments.kubernetes.options(&loaded, arguments.kubernetes_version, arguments.namespace.as_ref());
+            let manifests = kubernetes::compile(&loaded.spec, &options)?;
+            platform::report(&manifests.differences);
+            for ((namespace, name), kind) in &manifests.secrets {
+                let form = match kind {
+                    SecretKind::Value => "with the key \"value\"",
+                    SecretKind::RegistryLogin => "as docker-registry",
+                    SecretKind::Certificate => "as tls",
+                };
+                warn(&format!("secret(): make the Secret {namespace}/{name} yourself, {form}"));
+            }
+            if manifests.rollouts.values().any(kubernetes::rollout::Policy::needs_controller) {
+                warn("after, canary(), blue_green(), rollback: they hold only with `icefield apply --on kubernetes`");
+            }
+            manifests.files()
+        }
+        Platform::Nomad => {
+            let jobs = nomad::compile(&loaded.spec, &loaded.packages)?;
+            platform::report(&jobs.differences);
+            if jobs.jobs.iter().any(|job| !job.after.is_empty()) {
+                warn("after: it holds only with `icefield apply --on nomad`");
+            }
+            jobs.files()
+        }
+    };
+    write_texts(files, &arguments.out, "service() and no job()")
+}
+
+fn write_nodes(
+    target: Target,
+    (spec, infrastructure): (ResolvedSpec, Infrastructure),
+    arguments: &CompileArgs,
+    start: Instant,
+) -> Result<(), CommandError> {
     let (spec, left_out) = without_proxies(&spec);
     for name in left_out {
         let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor checked" } else { "" };
@@ -162,8 +235,7 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
         count(placement.len() as u64, "replica"),
         arguments.out.display(),
         start.elapsed().as_secs_f64(),
-    ))?;
-    Ok(0)
+    ))
 }
 
 fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {

@@ -7,6 +7,7 @@ use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::commands::naming::service_or_replica;
 use crate::commands::status::unknown_service;
+use crate::platform::{OnArgs, Platform, kubernetes, unsupported};
 use crate::{connect, output, render};
 
 /// Explains why replicas run where they do, or fit nowhere
@@ -22,10 +23,24 @@ pub(crate) struct ExplainArgs {
     json: JsonArgs,
     #[command(flatten)]
     stale: StaleArgs,
+    #[command(flatten)]
+    on: OnArgs,
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
+    match arguments.on.on {
+        Some(Platform::Kubernetes) => {
+            return connect::runtime()?.block_on(kubernetes::explain(
+                &arguments.on,
+                &service,
+                index,
+                arguments.json.json,
+            ));
+        }
+        Some(other) => return Err(unsupported("`explain`", other)),
+        None => {}
+    }
     let client = connect::require_to_read(cluster, arguments.stale)?;
     let mut answer = connect::runtime()?.block_on(ask(&client, &service))?;
     let service = answer.service.clone();
@@ -38,7 +53,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, 
     if arguments.json.json {
         output::json(&answer)?;
     } else {
-        output::print(&render::explanation(&answer))?;
+        output::print(&render::explanation(&answer, ""))?;
         connect::warn_if_stale(answer.stale.as_ref());
     }
     Ok(0)

@@ -25,6 +25,13 @@ pub(crate) struct FollowArgs {
     timeout: Millis,
 }
 
+impl FollowArgs {
+    /// Returns the longest time to follow; `None` for not at all.
+    pub(crate) fn limit(self) -> Option<std::time::Duration> {
+        (!self.no_wait).then(|| self.timeout.duration())
+    }
+}
+
 /// The progress of a service that a command follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FollowState {

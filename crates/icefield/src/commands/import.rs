@@ -8,20 +8,22 @@ use clap::Args;
 use icefield_nix::{Configuration, Nix, NixError};
 use icefield_spec::{Bytes, Cpu, Name};
 
-use super::import_compose;
+use super::{import_compose, import_kubernetes};
 use crate::building::NixArguments;
 use crate::command_error::CommandError;
 use crate::imported::{Imported, name_of};
 use crate::output;
+use crate::platform::OnArgs;
 
-/// Writes a file for a Compose project or a flake's machines
+/// Writes a file for Compose, Kubernetes or a flake's machines
 ///
-/// The services of a Compose file become services and jobs, with a note on everything that is left out. Each of a flake's
+/// The services of a Compose file and the workloads of Kubernetes become services and jobs, with a note on everything that is left out. Each of a flake's
 /// `nixosConfigurations` becomes a node with a base of its own, which is that configuration: `icefield build` and
 /// `apply` then bring the machine to the same system as `nixos-rebuild --flake`.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Compose file, a folder with a flake or a Compose file, or a flake reference like github:me/infra
+    /// A Compose file, manifests of Kubernetes (- for standard input), a folder with those or with a flake, or a flake
+    /// reference like github:me/infra
     #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
     /// The file to write, which must not exist yet; without it, the declaration is printed
@@ -38,15 +40,22 @@ pub(crate) struct ImportArgs {
     memory: Bytes,
     #[command(flatten)]
     nix: NixArguments,
+    #[command(flatten)]
+    on: OnArgs,
 }
 
 /// The number of configurations that are evaluated at a time. Each has a process that holds a whole NixOS in memory.
 const AT_A_TIME: usize = 4;
 
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
-    if let Some(file) = import_compose::find_compose_file(Path::new(&arguments.flake)) {
-        let cluster = arguments.cluster.as_ref().map(Name::as_str);
-        let text = import_compose::declaration(&file, arguments.out.as_deref(), cluster)?;
+    let (source, cluster) = (Path::new(&arguments.flake), arguments.cluster.as_ref().map(Name::as_str));
+    let text = match import_kubernetes::declaration(source, &arguments.on, cluster)? {
+        None => import_compose::find_compose_file(source)
+            .map(|file| import_compose::declaration(&file, arguments.out.as_deref(), cluster))
+            .transpose()?,
+        text => text,
+    };
+    if let Some(text) = text {
         match &arguments.out {
             Some(path) => write(path, &text)?,
             None => output::content(&text)?,

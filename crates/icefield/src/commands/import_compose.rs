@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use icefield_compose::{LARGEST_FILE, ProjectEntry, ProjectFiles};
+use icefield_import::compose::{LARGEST_FILE, ProjectEntry, ProjectFiles};
 
 use crate::command_error::CommandError;
 use crate::output;
@@ -37,7 +37,7 @@ pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>
             .hint(format!("--out {}", file.with_file_name("icefield.star").display())));
     }
     let project = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let conversion = icefield_compose::convert(&text, &project, cluster, &ComposeFolder(folder))
+    let conversion = icefield_import::compose::convert(&text, &project, cluster, &ComposeFolder(folder))
         .map_err(|error| CommandError::caused_by(format!("cannot import {}", file.display()), &error))?;
     for note in &conversion.notes {
         output::print_to_stderr(&format!("note: {note}\n"));

@@ -8,6 +8,7 @@ use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::commands::apply::{send_packages, standing_failure};
 use crate::followed::Followed;
+use crate::platform::Intent;
 use crate::saved_plan::SavedPlan;
 use crate::source::Source;
 use crate::wanted::WantedArgs;
@@ -28,10 +29,10 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     allow_unplaced: bool,
     /// Plan for the machines that FILE declares, even if a cluster is running
-    #[arg(long, conflicts_with_all = ["version", "only", "declaration"])]
+    #[arg(long, conflicts_with_all = ["version", "only", "declaration", "on"])]
     offline: bool,
     /// Write the plan to a file; `icefield apply PLAN` applies it, as long as it would still do the same
-    #[arg(long, value_name = "PLAN", conflicts_with = "offline")]
+    #[arg(long, value_name = "PLAN", conflicts_with_all = ["offline", "on"])]
     out: Option<PathBuf>,
     #[command(flatten)]
     build: BuildArguments,
@@ -41,6 +42,14 @@ pub(crate) struct PlanArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
     let wanted = &arguments.wanted;
+    if let Some(platform) = wanted.on.on {
+        return wanted.deploy(
+            platform,
+            &arguments.build,
+            arguments.allow_unplaced,
+            Intent::Plan { json: arguments.json.json },
+        );
+    }
     let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.declaration.is_some();
     let client = match arguments.offline {
         true => None,

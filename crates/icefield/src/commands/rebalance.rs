@@ -11,6 +11,7 @@ use crate::command_error::CommandError;
 use crate::commands::apply;
 use crate::followed::Followed;
 use crate::paint::style;
+use crate::platform::{Intent, OnArgs, Platform, kubernetes, unsupported};
 use crate::render::LiveText;
 use crate::status_follower::StatusFollower;
 use crate::{connect, output, render};
@@ -43,9 +44,25 @@ pub(crate) struct RebalanceArgs {
     stop: bool,
     #[command(flatten)]
     json: JsonArgs,
+    #[command(flatten)]
+    on: OnArgs,
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8, CommandError> {
+    match arguments.on.on {
+        Some(Platform::Kubernetes) => {
+            let follow = (!arguments.no_wait).then(|| arguments.timeout.duration());
+            let intent = if arguments.json.json {
+                Intent::Plan { json: true }
+            } else {
+                Intent::Apply { yes: arguments.yes, follow }
+            };
+            let time = Duration::from_secs(arguments.seconds);
+            return connect::runtime()?.block_on(kubernetes::rebalance(&arguments.on, time, arguments.moves, intent));
+        }
+        Some(other) => return Err(unsupported("`rebalance`", other)),
+        None => {}
+    }
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         if arguments.stop {

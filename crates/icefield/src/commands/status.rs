@@ -6,6 +6,7 @@ use icefield_spec::Name;
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
+use crate::platform::{OnArgs, Platform, kubernetes, nomad, unsupported};
 use crate::{connect, output, render};
 
 /// Shows services, replicas and nodes as they are now
@@ -18,9 +19,31 @@ pub(crate) struct StatusArgs {
     json: JsonArgs,
     #[command(flatten)]
     stale: StaleArgs,
+    #[command(flatten)]
+    on: OnArgs,
+}
+
+/// Shows the services of another platform, or one of them.
+pub(crate) fn on_platform(
+    platform: Platform,
+    on: &OnArgs,
+    service: Option<&str>,
+    json: JsonArgs,
+) -> Result<u8, CommandError> {
+    let service = service.map(service_or_replica).transpose()?.map(|(service, _)| service);
+    connect::runtime()?.block_on(async {
+        match platform {
+            Platform::Kubernetes => kubernetes::status(on, service.as_ref(), json.json).await,
+            Platform::Nomad if json.json => Err(unsupported("--json", platform)),
+            Platform::Nomad => nomad::status(on, service.as_ref()).await,
+        }
+    })
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, CommandError> {
+    if let Some(platform) = arguments.on.on {
+        return on_platform(platform, &arguments.on, arguments.service.as_deref(), arguments.json);
+    }
     let client = connect::require_to_read(cluster, arguments.stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(written) = &arguments.service {

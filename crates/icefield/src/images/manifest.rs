@@ -28,11 +28,11 @@ pub(super) trait Blobs {
 pub(super) struct Descriptor {
     pub(super) digest: String,
     pub(super) size: u64,
-    platform: Option<Platform>,
+    platform: Option<ImagePlatform>,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Platform {
+pub(super) struct ImagePlatform {
     architecture: String,
     os: String,
 }
@@ -45,7 +45,7 @@ enum Document {
     Manifest { config: Descriptor, layers: Vec<Descriptor> },
 }
 
-impl Platform {
+impl ImagePlatform {
     /// True if nodes with this system type of Nix can run the image.
     pub(super) fn suits(&self, system: &str) -> bool {
         self.os == "linux" && self.architecture == architecture(system)
@@ -121,7 +121,7 @@ fn store_for(
 /// True if the configuration in a file is that of an image for `system`.
 pub(super) fn suits(config: &Path, system: &str) -> io::Result<bool> {
     let text = super::layout::read_document(config)?;
-    let platform = serde_json::from_slice::<Platform>(&text);
+    let platform = serde_json::from_slice::<ImagePlatform>(&text);
     Ok(platform.map_err(|_| io::Error::other("it is no image of a container"))?.suits(system))
 }
 

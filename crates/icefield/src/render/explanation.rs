@@ -9,8 +9,8 @@ use crate::render::{Table, count};
 /// The largest number of replicas that are explained in full. If there are more, they get an overview.
 const IN_FULL: usize = 3;
 
-/// Explains why each replica of a service is where it is.
-pub(crate) fn explanation(answer: &ServiceExplanation) -> String {
+/// Explains why each replica of a service is where it is. `option` is added to the command that it suggests.
+pub(crate) fn explanation(answer: &ServiceExplanation, option: &str) -> String {
     let replicas = &answer.replicas;
     if replicas.is_empty() {
         return format!("{} has no replica\n", answer.service);
@@ -26,7 +26,7 @@ pub(crate) fn explanation(answer: &ServiceExplanation) -> String {
     blocks.extend(nowhere.chunk_by(|a, b| a.explanation.excluded == b.explanation.excluded).map(nowhere_block));
     if placed.len() > IN_FULL {
         let first = &placed[0].explanation.replica;
-        blocks.push(format!("`icefield explain {first}` shows how its points add up.\n"));
+        blocks.push(format!("`icefield explain {first}{option}` shows how its points add up.\n"));
     }
     blocks.join("\n")
 }
@@ -221,7 +221,7 @@ mod tests {
 
     fn shown(replicas: Vec<ExplainedReplica>) -> String {
         let text =
-            explanation(&ServiceExplanation { schema: 1, service: "web".parse().unwrap(), stale: None, replicas });
+            explanation(&ServiceExplanation { schema: 1, service: "web".parse().unwrap(), stale: None, replicas }, "");
         console::strip_ansi_codes(&text).into_owned()
     }
 

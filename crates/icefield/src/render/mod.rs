@@ -54,6 +54,7 @@ pub(crate) use nodes::nodes;
 pub(crate) use plan::plan;
 pub(crate) use proposal::proposal;
 pub(crate) use rollout::{rollout_history, rollouts};
+pub(crate) use rollout_state::rollout_state;
 pub(crate) use scale::scaled;
 pub(crate) use secrets::secrets;
 pub(crate) use servers::servers;

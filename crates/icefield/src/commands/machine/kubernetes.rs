@@ -8,25 +8,14 @@ use icefield_machine::seed::{ControlPlaneSeed, KubernetesSeed, Seed};
 use icefield_spec::Name;
 
 use crate::command_error::CommandError;
-use crate::environment::variable;
 use crate::home::home;
+use crate::local_secret::local_secret;
 use crate::output;
-use crate::token_argument::token_or_file;
 
 /// Returns the folder with Terraform's states and the authority of Kubernetes. It is not beside the file, where a commit, a package or
 /// `git clean` would take it.
 pub(super) fn infrastructure_folder(cluster: &Name) -> Result<PathBuf, CommandError> {
     Ok(std::path::absolute(home()?.join("infrastructure").join(cluster.as_str()))?)
-}
-
-/// Reads a secret of the infrastructure from the environment. Those of the cluster cannot be read back.
-pub(super) fn local_secret(name: &Name) -> Result<String, CommandError> {
-    let variable_name = format!("ICEFIELD_SECRET_{}", name.as_str().replace('-', "_").to_uppercase());
-    let value = variable(&variable_name).ok_or_else(|| {
-        CommandError::new(format!("the secret {name} has no value on this computer"))
-            .hint(format!("set {variable_name} to the value, or to @FILE"))
-    })?;
-    token_or_file(&value.to_string_lossy())
 }
 
 /// The part that the seeds of one Kubernetes pool have in common.

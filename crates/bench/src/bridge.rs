@@ -1,0 +1,216 @@
+//! The bridge beside the scheduler of Kubernetes alone, on a real API server with simulated nodes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use icefield_kubelab::ControlPlane;
+use icefield_placement::{Assignment, Demand, Host, Placement, ReplicaId};
+use icefield_platforms::kubernetes::{Options, compile, keys, quantity};
+use icefield_spec::{Name, ReplicaIndex, ResolvedSpec, Spec};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::dev_cluster::binary;
+use crate::figure::TimeStatistics;
+use crate::placement::checker;
+use crate::{Common, Failure};
+
+/// Nodes of two sizes in five zones and racks of ten, a third with fast disks. Services have 2 to 18 replicas, five sizes and
+/// three priorities. All are spread, a third prefer fast disks, and every fifth must be in a rack with the one before it.
+const FLEET: &str = r#"
+cluster("bench")
+for n in range(var("nodes", default = 500)):
+    labels = {"zone": "z%d" % (n // 10 % 5), "rack": "r%d" % (n // 10), "disk": "ssd" if n % 3 == 0 else "hdd"}
+    node("n%d" % n, cpu = 8 if n % 4 == 0 else 2, memory = "32GiB" if n % 4 == 0 else "8GiB", labels = labels)
+for n in range(var("services", default = 100)):
+    service("s%d" % n,
+        run = container("app:1"),
+        replicas = 2 + n * 7 % 17,
+        cpu = ["250m", "500m", 1, "1500m", 2][n * 3 // 2 % 5],
+        memory = "1GiB",
+        ports = {"http": dynamic()},
+        health = http("/", port = "http"),
+        priority = [0, 10, 100][n % 3],
+        spread = [spread("zone"), spread("rack"), spread("node")],
+        prefer = [prefer("disk", "ssd", weight = 50)] if n // 3 % 3 == 0 else [],
+        keep_with = [near("s%d" % (n - 1), "rack")] if n % 5 == 4 else [],
+    )
+"#;
+
+#[derive(Debug, Args)]
+pub(crate) struct BridgeArguments {
+    /// Number of nodes
+    #[arg(long, default_value_t = 500)]
+    nodes: u32,
+    /// Number of services, each with ten pods on average
+    #[arg(long, default_value_t = 100)]
+    services: u32,
+    /// Number of turns
+    #[arg(long, default_value_t = 3)]
+    runs: usize,
+    /// The scheduler's limit of requests a second; 50 is its default
+    #[arg(long, default_value_t = 50)]
+    qps: u32,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct BridgeFigures {
+    manifests: TimeStatistics,
+    pods: u64,
+    /// The points that no layout avoids, because services have more replicas than there are zones.
+    least_cost: u64,
+    stock: Vec<SchedulingRun>,
+    bridge: Vec<SchedulingRun>,
+}
+
+#[derive(Debug, Serialize)]
+struct SchedulingRun {
+    /// The time from the start of the programs until the last binding.
+    seconds: f64,
+    bound: usize,
+    /// The points for replicas that share a domain, and for preferences that are not met.
+    cost: u64,
+    violations: u64,
+}
+
+pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<BridgeFigures, Failure> {
+    let (folder, binary) = (tempfile::tempdir()?, std::path::absolute(binary(common)?)?);
+    fs::write(folder.path().join("icefield.star"), FLEET)?;
+    let icefield = |words: String| -> Result<Vec<u8>, Failure> {
+        let output = Command::new(&binary).args(words.split(' ')).current_dir(folder.path()).output()?;
+        if output.status.success() { Ok(output.stdout) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
+    };
+    let mut times = Vec::new();
+    for round in 0..5 {
+        let start = Instant::now();
+        icefield(format!("compile --target kubernetes --out out-{round} -Dservices=1000"))?;
+        times.push(start.elapsed());
+    }
+    let spec = icefield(format!("check --json -Dnodes={} -Dservices={}", arguments.nodes, arguments.services))?;
+    let spec = serde_json::from_slice::<Spec>(&spec)?.resolve();
+    let replicas = spec.services.values().flat_map(|service| 0..u64::from(service.replicas));
+    let least_cost = replicas.map(|earlier| 128 * (earlier / 5)).sum();
+    let (mut stock, mut bridge) = (Vec::new(), Vec::new());
+    for _ in 0..arguments.runs {
+        stock.push(schedule(&spec, None, arguments.qps)?);
+        bridge.push(schedule(&spec, Some(&binary), arguments.qps)?);
+    }
+    Ok(BridgeFigures {
+        manifests: TimeStatistics::new(Duration::from_secs(1), times),
+        pods: spec.replica_count(),
+        least_cost,
+        stock,
+        bridge,
+    })
+}
+
+/// Fills a new cluster with nodes and pending pods. Their names are those of their replicas.
+fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(), Failure> {
+    let api = &plane.admin;
+    for node in spec.fleet() {
+        let labels: BTreeMap<_, _> =
+            node.machine.labels.iter().map(|(key, value)| (keys::node_label(key), value)).collect();
+        api.add_node(
+            node.name.as_str(),
+            &quantity::cpu(node.machine.cpu).0,
+            &quantity::bytes(node.machine.memory).0,
+            json!(labels),
+        );
+    }
+    let manifests = compile(spec, &Options::new("1.34".parse()?, spec.cluster.clone()))?;
+    let mut objects: Vec<_> = manifests.objects.into_values().flatten().collect();
+    objects.sort_by_key(|object| {
+        ["Namespace", "PriorityClass", "ServiceAccount"]
+            .iter()
+            .position(|kind| *kind == object.text("/kind"))
+            .unwrap_or(9)
+    });
+    for object in objects {
+        match object.text("/kind") {
+            "Namespace" => api.ok("POST", "/api/v1/namespaces", &object.0),
+            "PriorityClass" => api.ok("POST", "/apis/scheduling.k8s.io/v1/priorityclasses", &object.0),
+            "ServiceAccount" => api.ok("POST", "/api/v1/namespaces/bench/serviceaccounts", &object.0),
+            "Deployment" => (0..object.count("/spec/replicas"))
+                .map(|index| {
+                    let mut pod = object.0["spec"]["template"].clone();
+                    pod["metadata"]["name"] = format!("{}-{index}", object.id().name).into();
+                    let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": object.id().name, "uid": object.id().name, "controller": true });
+                    pod["metadata"]["ownerReferences"] = json!([owner]);
+                    pod["spec"]["schedulingGates"] = json!(is_gated.then(|| [json!({ "name": keys::PLACEMENT })]));
+                    api.ok("POST", "/api/v1/namespaces/bench/pods", &pod)
+                })
+                .collect(),
+            _ => Value::Null,
+        };
+    }
+    Ok(())
+}
+
+/// Has the scheduler bind all pods, after the bridge of `icefield` if that is given.
+fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<SchedulingRun, Failure> {
+    let mut plane = ControlPlane::start();
+    fill(&plane, spec, icefield.is_some())?;
+    let bridge = icefield.map(|icefield| format!("env KUBECONFIG=admin.conf {} bridge", icefield.display()));
+    let address = icefield_lab::reserve_port()?;
+    if let Some(icefield) = icefield {
+        Command::new(icefield)
+            .args(["bridge", "install", "--address", &address.to_string()])
+            .env("KUBECONFIG", plane.kubeconfig())
+            .output()?;
+    }
+    let (start, mut seconds, mut placement) = (Instant::now(), 0.0, Placement::default());
+    plane.start_scheduler(&format!("--kube-api-qps={qps} --kube-api-burst={}", 2 * qps));
+    bridge.into_iter().for_each(|bridge| plane.run(&format!("{bridge} run --listen {address}")));
+    plane.admin.watch("/api/v1/pods?fieldSelector=spec.nodeName!%3D", |pod| {
+        let (service, index) =
+            pod["metadata"]["name"].as_str().and_then(|name| name.split_once('-')).unwrap_or_default();
+        if let (Ok(service), Ok(index), Some(Ok(node))) =
+            (service.parse(), index.parse::<ReplicaIndex>(), pod["spec"]["nodeName"].as_str().map(Name::new))
+        {
+            let revision = spec.services[&service].revision();
+            placement.insert(ReplicaId::new(service, index), Assignment { node, revision, ports: BTreeMap::new() });
+            seconds = start.elapsed().as_secs_f64();
+        }
+        placement.len() as u64 == spec.replica_count()
+    });
+    let hosts: BTreeMap<Name, Host> = spec.fleet().map(|node| (node.name.clone(), Host::ready(&node))).collect();
+    // Pods have networks of their own, and nodes no drivers.
+    let demand = |service| vec![Demand { ports: BTreeMap::new(), driver: None, ..Demand::whole(service) }];
+    let services = spec.services.iter().map(|(name, service)| (name.clone(), demand(service))).collect();
+    let case = checker::Case {
+        hosts: &hosts,
+        services: &services,
+        quotas: &BTreeMap::new(),
+        placement: &placement,
+        unplaced: &[],
+        cold: true,
+    };
+    Ok(SchedulingRun {
+        seconds,
+        bound: placement.len(),
+        cost: cost(spec, &hosts, &placement),
+        violations: checker::check(&case).count,
+    })
+}
+
+/// Adds up the points of a layout as docs/placement.md defines them, without the engine's code.
+fn cost(spec: &Spec, hosts: &BTreeMap<Name, Host>, placement: &Placement) -> u64 {
+    let mut points = 0;
+    for (name, service) in &spec.services {
+        let mut neighbours: BTreeMap<(usize, Option<&String>), u64> = BTreeMap::new();
+        for labels in placement.service(name.as_str()).map(|(_, assignment)| &hosts[&assignment.node].labels) {
+            for (position, spread) in service.rules.spread.iter().enumerate() {
+                let count = neighbours.entry((position, labels.get(&spread.label))).or_default();
+                points += *count * (128 >> position);
+                *count += 1;
+            }
+            let missed = service.rules.prefer.iter().filter(|rule| labels.get(&rule.label) != Some(&rule.value));
+            points += missed.map(|rule| u64::from(rule.weight.unsigned_abs())).sum::<u64>();
+        }
+    }
+    points
+}

@@ -1,0 +1,144 @@
+use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::watcher::{self, Event};
+use tokio::sync::Notify;
+
+use super::Metrics;
+use crate::Kubernetes;
+use crate::model::{NodeFacts, PodFacts, Snapshot};
+
+/// The time for which the destination of an evicted pod waits for its replacement.
+const MOVE_PATIENCE: Duration = Duration::from_secs(120);
+
+/// The facts about the objects of one kind, by UID.
+struct Store<T> {
+    /// `None` until the first list is complete.
+    known: Option<HashMap<String, Arc<T>>>,
+    /// The list that is being received.
+    listed: HashMap<String, Arc<T>>,
+}
+
+impl<T> Default for Store<T> {
+    fn default() -> Self {
+        Self { known: None, listed: HashMap::new() }
+    }
+}
+
+impl<T> Store<T> {
+    fn update<K: kube::Resource>(
+        &mut self,
+        event: &Event<K>,
+        facts: impl FnOnce(&K, Option<&Arc<T>>) -> Option<Arc<T>>,
+    ) {
+        let uid = |object: &K| object.meta().uid.clone().unwrap_or_default();
+        match (event, &mut self.known) {
+            (Event::Init, _) => self.listed.clear(),
+            (Event::InitApply(object), _) => self.listed.extend(facts(object, None).map(|facts| (uid(object), facts))),
+            (Event::InitDone, _) => self.known = Some(std::mem::take(&mut self.listed)),
+            (Event::Apply(object), Some(known)) => {
+                let old = known.remove(&uid(object));
+                known.extend(facts(object, old.as_ref()).map(|facts| (uid(object), facts)));
+            }
+            (Event::Delete(object), Some(known)) => drop(known.remove(&uid(object))),
+            (_, None) => {}
+        }
+    }
+}
+
+#[derive(Default)]
+struct Contents {
+    nodes: Store<NodeFacts>,
+    pods: Store<PodFacts>,
+    /// The destinations of evicted pods, by the UID of their controller.
+    moves: BTreeMap<String, (String, Instant)>,
+}
+
+/// The nodes and pods of the cluster, kept up to date by watches.
+#[derive(Default)]
+pub(super) struct Cache {
+    contents: Mutex<Contents>,
+    /// Notified when a pod has got a gate.
+    pub(super) gated: Notify,
+}
+
+impl Cache {
+    fn lock(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Watches nodes and pods for ever.
+    pub(super) async fn follow(&self, api: &Kubernetes, metrics: &Metrics) {
+        let failed = |error: watcher::Error| {
+            tracing::warn!("a watch has failed: {error}");
+            metrics.errors.inc();
+        };
+        // A watch that has ended unnoticed is opened again after a minute.
+        let config = watcher::Config::default().timeout(60);
+        let nodes = watcher::watcher(kube::Api::<Node>::all(api.client.clone()), config.clone()).default_backoff();
+        let config = config.fields("status.phase!=Succeeded,status.phase!=Failed");
+        let pods = watcher::watcher(kube::Api::<Pod>::all(api.client.clone()), config).default_backoff();
+        let (mut nodes, mut pods) = (pin!(nodes), pin!(pods));
+        loop {
+            tokio::select! {
+                Some(event) = nodes.next() => match event {
+                    Ok(event) => self.lock().nodes.update(&event, |node, _| NodeFacts::of(node).map(Arc::new)),
+                    Err(error) => failed(error),
+                },
+                Some(event) = pods.next() => event.map_or_else(failed, |event| self.update_pods(&event)),
+                else => return,
+            }
+        }
+    }
+
+    fn update_pods(&self, event: &Event<Pod>) {
+        let Contents { pods, moves, .. } = &mut *self.lock();
+        moves.retain(|_, (_, since)| since.elapsed() < MOVE_PATIENCE);
+        pods.update(event, |pod, old| {
+            let mut facts = PodFacts::of(pod)?;
+            let owner = facts.owner.as_ref().map(|(_, uid)| uid.clone()).unwrap_or_default();
+            match old {
+                // A gate never comes back, so this event is older than the bridge's own update.
+                Some(old) if facts.is_gated && !old.is_gated => return Some(Arc::clone(old)),
+                Some(old) if facts.is_terminating && !old.is_terminating && facts.node.is_some() => {
+                    moves.extend(facts.move_to.take().map(|node| (owner, (node, Instant::now()))));
+                }
+                Some(old) if facts.is_gated => facts.move_to.clone_from(&old.move_to),
+                None if facts.is_gated => facts.move_to = moves.remove(&owner).map(|(node, _)| node),
+                _ => {}
+            }
+            if facts.is_gated {
+                self.gated.notify_one();
+            }
+            Some(Arc::new(facts))
+        });
+    }
+
+    /// True once all nodes and pods are known.
+    pub(super) fn is_complete(&self) -> bool {
+        let contents = self.lock();
+        contents.nodes.known.is_some() && contents.pods.known.is_some()
+    }
+
+    /// Returns the nodes and pods, if a pod has no node yet.
+    pub(super) fn snapshot(&self) -> Option<Snapshot> {
+        let contents = self.lock();
+        let (nodes, pods) = (contents.nodes.known.as_ref()?, contents.pods.known.as_ref()?);
+        let has_work = pods.values().any(|pod| pod.node.is_none());
+        has_work.then(|| Snapshot { nodes: nodes.values().cloned().collect(), pods: pods.values().cloned().collect() })
+    }
+
+    /// Records a lifted gate before the watch reports it, so that the next decision does not give the same room away again.
+    pub(super) fn assume(&self, uid: &str, chosen: Option<String>) {
+        if let Some(pod) = self.lock().pods.known.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
+        {
+            let pod = Arc::make_mut(pod);
+            (pod.is_gated, pod.chosen, pod.move_to) = (false, chosen, None);
+        }
+    }
+}

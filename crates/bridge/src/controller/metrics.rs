@@ -1,0 +1,50 @@
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+
+/// The metrics of one instance.
+pub(super) struct Metrics {
+    registry: Registry,
+    pub(super) leads: Gauge,
+    pub(super) gated: Counter,
+    pub(super) placed: Counter,
+    pub(super) handed_over: Counter,
+    pub(super) replaced: Counter,
+    pub(super) overdue: Counter,
+    pub(super) errors: Counter,
+    pub(super) rounds: Histogram,
+}
+
+impl Metrics {
+    pub(super) fn new() -> Self {
+        let mut registry = Registry::with_prefix("icefield_bridge");
+        let (leads, rounds) = (Gauge::default(), Histogram::new(exponential_buckets(0.001, 4.0, 8)));
+        registry.register("leader", "1 while this instance leads", leads.clone());
+        registry.register("decision_seconds", "The time for placing a batch of pods", rounds.clone());
+        let mut counter = |name, help| {
+            let counter = Counter::default();
+            registry.register(name, help, counter.clone());
+            counter
+        };
+        Self {
+            gated: counter("pods_gated", "Pods that were given a gate"),
+            placed: counter("pods_placed", "Pods that were given a node"),
+            handed_over: counter("pods_handed_over", "Pods that were left to the scheduler of Kubernetes"),
+            replaced: counter("pods_replaced", "Pods that were deleted because the scheduler refused their node"),
+            overdue: counter("pods_overdue", "Pods whose gate no leader lifted in time"),
+            errors: counter("errors", "Requests and watches that have failed"),
+            leads,
+            rounds,
+            registry,
+        }
+    }
+
+    /// Returns all metrics as OpenMetrics.
+    pub(super) fn text(&self) -> String {
+        let mut text = String::new();
+        // Writing to a string cannot fail.
+        let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);
+        text
+    }
+}

@@ -1,0 +1,123 @@
+//! The bridge: a controller that has Icefield's engine place the pods of a Kubernetes cluster, and that takes the steps of
+//! rollouts.
+//!
+//! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance leads.
+//! 2. The leader places all gated pods together. One update narrows each pod's node affinity and lifts its gate (KEP-3838).
+//! 3. The scheduler of Kubernetes checks the fit, and binds the pod.
+//!
+//! No pod waits for long because of the bridge. If the leader dies, another instance takes its Lease. If the leader hangs, any
+//! instance lifts gates that are too old. If the scheduler refuses the chosen node, the pod is replaced by one without a choice.
+
+mod cache;
+mod election;
+mod metrics;
+mod placer;
+mod webhook;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+
+use self::cache::Cache;
+use self::election::Election;
+pub use self::election::has_leader;
+use self::metrics::Metrics;
+pub(crate) use self::placer::free_gated_pods;
+use crate::{ApiError, Kubernetes, rollouts};
+
+/// The label of pods with the gate, by which they can be found without a watch.
+const GATED: &str = "icefield.dev/gated";
+/// The time after which any instance lifts a gate, in seconds.
+const LONGEST_WAIT: i64 = 30;
+
+/// The state that the tasks of an instance share.
+struct Bridge {
+    api: Kubernetes,
+    cache: Cache,
+    election: Election,
+    metrics: Metrics,
+    /// The errors of the last steps of rollouts, which are not logged again.
+    rollout_errors: Mutex<BTreeSet<String>>,
+}
+
+/// Runs an instance until `end`. `identity` is its name in the Lease.
+///
+/// # Errors
+/// The bridge is not installed, or its certificate cannot be read.
+pub async fn run(
+    api: Kubernetes,
+    identity: String,
+    listener: TcpListener,
+    end: impl Future<Output = ()>,
+) -> Result<(), ApiError> {
+    let tls = webhook::tls(&api).await?;
+    let bridge = Arc::new(Bridge {
+        api,
+        cache: Cache::default(),
+        election: Election::new(identity),
+        metrics: Metrics::new(),
+        rollout_errors: Mutex::default(),
+    });
+    let work = async {
+        tokio::join!(
+            webhook::serve(listener, tls, Arc::clone(&bridge)),
+            bridge.cache.follow(&bridge.api, &bridge.metrics),
+            bridge.campaign(),
+            bridge.place(),
+            bridge.repeat(Duration::from_secs(1), async || bridge.advance_rollouts().await),
+            bridge.repeat(Duration::from_secs(5), async || bridge.sweep().await),
+        )
+    };
+    tokio::select! {
+        _ = work => {}
+        () = end => {}
+    }
+    // This may be the last instance, after which nobody would lift a gate.
+    if bridge.resign().await {
+        free_gated_pods(&bridge.api, 0).await?;
+    }
+    Ok(())
+}
+
+impl Bridge {
+    /// Runs a task for ever. After each failure in a row, the pause doubles, up to 16 times its length.
+    async fn repeat(&self, pause: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
+        let mut failures = 0;
+        loop {
+            failures = task().await.map_or_else(|error| self.report(&error, failures), |()| 0);
+            tokio::time::sleep(pause * (1 << failures.min(4))).await;
+        }
+    }
+
+    /// Logs and counts an error. Returns the number of failures in a row with it.
+    fn report(&self, error: &ApiError, failures: u32) -> u32 {
+        tracing::warn!("{error}");
+        self.metrics.errors.inc();
+        failures.saturating_add(1)
+    }
+
+    async fn advance_rollouts(&self) -> Result<(), ApiError> {
+        if !self.election.leads() {
+            return Ok(());
+        }
+        let mut errors = BTreeSet::new();
+        for scope in rollouts::active_scopes(&self.api).await? {
+            // One team's broken workload must not slow down the rollouts of others.
+            let stepped = rollouts::advance(&self.api, &scope).await?.into_iter();
+            errors.extend(stepped.filter_map(|(rollout, error)| Some(format!("{}: {}", rollout.live.id(), error?))));
+        }
+        self.metrics.errors.inc_by(errors.len() as u64);
+        let mut logged = self.rollout_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        errors.difference(&logged).for_each(|error| tracing::warn!("{error:?}"));
+        *logged = errors;
+        Ok(())
+    }
+
+    async fn sweep(&self) -> Result<(), ApiError> {
+        let freed = free_gated_pods(&self.api, LONGEST_WAIT).await?;
+        self.metrics.overdue.inc_by(freed as u64);
+        Ok(())
+    }
+}

@@ -1,0 +1,46 @@
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, Taint};
+
+use super::pod::{Amounts, amounts};
+
+/// The annotation of a node that is likely to fail. With `raised`, new pods prefer other nodes. With `high`, it gets none,
+/// and a rebalancing empties it.
+pub const RISK: &str = "icefield.dev/risk";
+
+/// The facts about a node that placement depends on.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NodeFacts {
+    pub(crate) name: String,
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) allocatable: Amounts,
+    /// The taints that keep pods away.
+    pub(super) taints: Vec<Taint>,
+    pub(super) is_open: bool,
+    /// True if other nodes are to be preferred.
+    pub(super) is_avoided: bool,
+    /// True if its pods are to leave.
+    pub(super) is_failing: bool,
+}
+
+impl NodeFacts {
+    /// Reads a node.
+    pub fn of(node: &Node) -> Option<Self> {
+        let (spec, status) = (node.spec.clone().unwrap_or_default(), node.status.as_ref()?);
+        let risk = node.metadata.annotations.as_ref().and_then(|all| all.get(RISK)).map(String::as_str);
+        let holding = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
+        let has = |is_this: &dyn Fn(&str) -> bool| holding.clone().any(|condition| is_this(&condition.type_));
+        let (wishes, taints): (Vec<_>, _) =
+            spec.taints.into_iter().flatten().partition(|taint| taint.effect == "PreferNoSchedule");
+        Some(Self {
+            name: node.metadata.name.clone()?,
+            labels: node.metadata.labels.clone().unwrap_or_default(),
+            allocatable: amounts(status.allocatable.as_ref()),
+            taints,
+            is_open: has(&|kind| kind == "Ready") && spec.unschedulable != Some(true),
+            // The conditions are those of Kubernetes' node problem detector.
+            is_avoided: risk.is_some() || !wishes.is_empty() || has(&|kind| kind.starts_with("Frequent")),
+            is_failing: risk == Some("high") || has(&|kind| ["KernelDeadlock", "ReadonlyFilesystem"].contains(&kind)),
+        })
+    }
+}

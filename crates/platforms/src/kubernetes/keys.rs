@@ -1,0 +1,66 @@
+//! The labels, annotations and other names that Icefield uses on Kubernetes.
+
+use std::collections::BTreeMap;
+
+use icefield_spec::ServiceName;
+
+/// The label of every object with the first namespace of its declaration.
+pub const DECLARATION: &str = "icefield.dev/declaration";
+/// The label of every object with the name in `cluster()`. Only objects with both labels are changed or pruned.
+pub const CLUSTER: &str = "icefield.dev/cluster";
+/// The label with the name of a service or job, without its namespace.
+pub const SERVICE: &str = "icefield.dev/service";
+/// The label of a pod with the hash of its template.
+pub const REVISION: &str = "icefield.dev/revision";
+/// The label that tells a service's own pods ([`MAIN`]) from those on trial ([`NEXT`]).
+pub const TRACK: &str = "icefield.dev/track";
+/// The track of a service's own pods.
+pub const MAIN: &str = "main";
+/// The track of canaries and of the new pods of a blue/green update, and the ending of their Deployment's name.
+pub const NEXT: &str = "next";
+/// The annotation with a [`Record`](super::rollout::Record), and the label of workloads whose rollout is under way.
+pub const ROLLOUT: &str = "icefield.dev/rollout";
+/// The label of pods and namespaces that the bridge places, with the value [`ENGINE`]. Also the name of its scheduling gate,
+/// and the annotation with [`PlacementHints`](super::PlacementHints).
+pub const PLACEMENT: &str = "icefield.dev/placement";
+/// The value of the label [`PLACEMENT`].
+pub const ENGINE: &str = "engine";
+/// The key of a secret's value in its Secret.
+pub const SECRET_VALUE: &str = "value";
+/// The annotation of a Secret with its version, and of a pod with the versions of its Secrets.
+pub const SECRET_VERSION: &str = "icefield.dev/secret-version";
+/// The labels that give a pod a proxy of Istio, in sidecar and in ambient mode.
+pub const MESH: [&str; 2] = ["sidecar.istio.io/inject", "istio.io/dataplane-mode"];
+/// The label with the name of a node.
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// Icefield's usual labels of nodes, each with its counterpart.
+pub const NODE_LABELS: [(&str, &str); 3] =
+    [("node", HOSTNAME), ("zone", "topology.kubernetes.io/zone"), ("region", "topology.kubernetes.io/region")];
+
+/// Icefield's usual resources, each with its counterpart.
+pub const RESOURCES: [(&str, &str); 2] = [("disk", "ephemeral-storage"), ("gpu", "nvidia.com/gpu")];
+
+/// Returns the label of Kubernetes for a label of nodes.
+pub fn node_label(label: &str) -> &str {
+    NODE_LABELS.iter().find(|(own, _)| *own == label).map_or(label, |(_, other)| other)
+}
+
+/// Returns the resource of Kubernetes for one that nodes declare. Extended resources need a domain.
+pub(super) fn resource(name: &str) -> String {
+    match RESOURCES.iter().find(|(own, _)| *own == name) {
+        Some((_, other)) => (*other).to_owned(),
+        None if name.contains('/') || name.starts_with("hugepages-") => name.to_owned(),
+        None => format!("icefield.dev/{name}"),
+    }
+}
+
+/// Returns the labels of all pods of a service or job.
+pub(super) fn selector(name: &ServiceName) -> BTreeMap<String, String> {
+    [(SERVICE.to_owned(), name.name().to_owned())].into()
+}
+
+/// Returns the labels of the pods of a service or job that are not on trial.
+pub(super) fn main_selector(name: &ServiceName) -> BTreeMap<String, String> {
+    selector(name).into_iter().chain([(TRACK.to_owned(), MAIN.to_owned())]).collect()
+}

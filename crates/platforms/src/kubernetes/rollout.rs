@@ -1,0 +1,391 @@
+//! Rollouts on Kubernetes: dependencies, canaries, blue/green and rollbacks.
+//!
+//! The whole state of a rollout is a [`Record`] in an annotation of its workload, so any process can take the next step. The
+//! record says what must exist: the workload itself ([`Record::main`]), a second Deployment with the pods on trial
+//! ([`Record::next`]), and the revision that the Service selects ([`Record::pin`]).
+//!
+//! ```text
+//! Waiting ─▶ Trying ─▶ Holding ─▶ Switched ─▶ Rolling ─▶ Done      (rolling updates skip the middle, canaries skip Switched)
+//!               └─────────┴───────────┴──────────┴─▶ RollingBack ─▶ RolledBack, or Failed without a revision to go back to
+//! ```
+
+mod replicas;
+#[cfg(test)]
+mod tests;
+
+use icefield_spec::{Millis, ServiceName, Strategy, Update, Wait};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub use self::replicas::{ReplicaCounts, revision_of};
+use super::{Object, keys};
+
+/// The settings for the rollouts of a workload.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Policy {
+    /// The name of the service or job.
+    pub service: ServiceName,
+    /// The strategy and its limits.
+    pub update: Update,
+    /// The fewest and the most replicas; `None` for daemons and jobs.
+    pub replicas: Option<[u32; 2]>,
+    /// The namespace and the name of each service or job that must be done first.
+    pub after: Vec<(String, String)>,
+}
+
+impl Policy {
+    pub(super) fn of_job(name: &ServiceName) -> Self {
+        Self { service: name.clone(), update: Update::default(), replicas: None, after: Vec::new() }
+    }
+
+    /// True if Kubernetes alone does not do all that it says.
+    pub fn needs_controller(&self) -> bool {
+        !self.after.is_empty() || self.update.kind != Strategy::Rolling || self.update.rollback
+    }
+
+    /// True if the service is switched off.
+    fn is_off(&self) -> bool {
+        self.replicas == Some([0, 0])
+    }
+
+    /// True if the Service selects one revision at a time.
+    fn switches(&self) -> bool {
+        matches!(self.update.kind, Strategy::BlueGreen { .. })
+    }
+}
+
+/// The step that a rollout is at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// Dependencies are not done, or the workload is not yet back at its good revision.
+    Waiting,
+    /// The pods on trial are starting.
+    Trying,
+    /// The pods on trial are healthy, and wait for a time or a person.
+    Holding,
+    /// The Service selects the pods on trial, and the old ones are kept.
+    Switched,
+    /// Kubernetes replaces the workload's own pods.
+    Rolling,
+    /// All pods are of the target.
+    Done,
+    /// The workload returns to its good revision.
+    RollingBack,
+    /// The workload is at its good revision again.
+    RolledBack,
+    /// The target has failed, and stays.
+    Failed,
+}
+
+/// The state of a workload's newest rollout.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Record {
+    /// The settings.
+    pub policy: Policy,
+    /// The declared workload.
+    pub target: Object,
+    /// The last workload before it whose rollout was done.
+    pub good: Option<Object>,
+    /// The step.
+    pub phase: Phase,
+    /// The time of the last progress by the API server's clock, in seconds since 1970.
+    pub since: i64,
+    /// The most healthy new pods that this step has had.
+    pub progress: u32,
+    /// The number of pods on trial, while there are any.
+    pub trial: Option<u32>,
+    /// The only revision that the Service selects.
+    pub pin: Option<String>,
+    /// True if the workload did not exist before, and so has no pods while it waits.
+    pub is_first: bool,
+    /// True if the rollout was done without any replica, which proves nothing about the target.
+    pub is_untried: bool,
+    /// True if a person has confirmed the pods on trial.
+    pub is_confirmed: bool,
+    /// The reason for a failure or a rollback.
+    pub reason: String,
+}
+
+/// The state of a workload's surroundings.
+#[derive(Debug, Clone, Default)]
+pub struct Observed {
+    /// The time by the API server's clock, in seconds since 1970.
+    pub now: i64,
+    /// The pods of the workload.
+    pub main: ReplicaCounts,
+    /// The pods on trial, if their Deployment exists.
+    pub next: Option<ReplicaCounts>,
+    /// True if the Service selects what the record says, or does not exist.
+    pub is_pinned: bool,
+    /// True if all dependencies are done.
+    pub may_start: bool,
+}
+
+impl Record {
+    /// The largest record in bytes. All annotations of an object can have 256 KiB.
+    pub const MAX_LEN: usize = 240 << 10;
+
+    /// Reads the record of a workload.
+    pub fn of(live: &Object) -> Option<Self> {
+        serde_json::from_str(live.annotation(keys::ROLLOUT)?).ok()
+    }
+
+    /// Returns the record for applying `target` to `live`. With the same revision as before, the rollout goes on where it is.
+    pub fn start(target: Object, policy: Policy, live: Option<&Object>, now: i64) -> Self {
+        let before = live.and_then(Self::of);
+        let is_due = |before: &Self| before.is_untried && !policy.is_off();
+        if let Some(before) =
+            before.as_ref().filter(|before| revision_of(&before.target) == revision_of(&target) && !is_due(before))
+        {
+            let pin = before.pin.clone().filter(|_| before.phase != Phase::Done || policy.switches());
+            return Self { target, policy, pin, ..before.clone() };
+        }
+        let is_first =
+            live.is_none() || before.as_ref().is_some_and(|before| before.is_first && before.phase == Phase::Waiting);
+        // A pin is safe only while the workload's own pods are all of that revision.
+        let is_steady = |before: &&Self| !matches!(before.phase, Phase::Rolling | Phase::RollingBack | Phase::Failed);
+        let was_steady = before.iter().find(is_steady).is_some();
+        let good = before.and_then(|before| {
+            if before.phase == Phase::Done && !before.is_untried { Some(before.target) } else { before.good }
+        });
+        let pin = good.as_ref().filter(|_| was_steady && policy.switches()).map(|good| revision_of(good).to_owned());
+        let good = good.filter(|good| revision_of(good) != revision_of(&target));
+        // Without a good revision, there is nothing that could run meanwhile.
+        let phase = if is_first || good.is_some() { Phase::Waiting } else { Phase::Rolling };
+        let (reason, trial) = (String::new(), None);
+        Self {
+            policy,
+            target,
+            good,
+            phase,
+            since: now,
+            progress: 0,
+            trial,
+            pin,
+            is_first,
+            is_untried: false,
+            is_confirmed: false,
+            reason,
+        }
+    }
+
+    /// Returns the record after the next step, which may be the same.
+    pub fn advance(&self, observed: &Observed) -> Self {
+        let mut record = self.clone();
+        record.step(observed);
+        record
+    }
+
+    fn step(&mut self, observed: &Observed) {
+        let Observed { now, main, next, is_pinned, may_start } = observed;
+        let target = revision_of(&self.target).to_owned();
+        let trial = next.as_ref().filter(|next| next.revision == target);
+        let has_passed = |time: Millis| {
+            time.get() == 0 || now.saturating_sub(self.since).saturating_mul(1000) > time.get().cast_signed()
+        };
+        let is_late = has_passed(self.policy.update.deadline);
+        let is_tidy = next.is_none() && *is_pinned;
+        match self.phase {
+            Phase::Trying | Phase::Holding | Phase::Switched if self.policy.is_off() => {
+                (self.trial, self.pin) = (None, None);
+                self.enter(Phase::Rolling, *now);
+            }
+            Phase::Waiting if !may_start || next.is_some() => {}
+            Phase::Waiting => self.begin(main, is_late, *now),
+            Phase::Trying if trial.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Holding, *now),
+            Phase::Trying => self.watch(trial.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
+            Phase::Holding | Phase::Switched if !trial.is_some_and(ReplicaCounts::is_complete) => {
+                self.fail("a replica on trial is no longer healthy", *now);
+            }
+            Phase::Holding => match self.policy.update.kind {
+                Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. }
+                    if !self.is_confirmed && !matches!(wait, Wait::Hold(time) if has_passed(time)) => {}
+                Strategy::BlueGreen { .. } => {
+                    self.pin = Some(target);
+                    self.enter(Phase::Switched, *now);
+                }
+                _ => {
+                    self.pin = None;
+                    self.enter(Phase::Rolling, *now);
+                }
+            },
+            Phase::Switched => match self.policy.update.kind {
+                Strategy::BlueGreen { keep, .. } if !is_pinned || !has_passed(keep) => {}
+                _ => self.enter(Phase::Rolling, *now),
+            },
+            Phase::Rolling | Phase::Failed if main.revision == target && main.is_complete() => {
+                self.trial = None;
+                self.pin = self.pin.take().filter(|_| self.policy.switches());
+                if is_tidy {
+                    self.reason.clear();
+                    self.is_untried = self.policy.is_off();
+                    self.enter(Phase::Done, *now);
+                }
+            }
+            Phase::Rolling => match &main.failure {
+                Some(failure) => self.fail(failure, *now),
+                // A job has a deadline of its own.
+                None => self.watch(main.healthy_new(), is_late && !main.is_job, *now),
+            },
+            Phase::RollingBack if is_tidy && (main.is_complete() || is_late) => self.enter(Phase::RolledBack, *now),
+            Phase::RollingBack => self.watch(main.healthy_new(), false, *now),
+            Phase::Done | Phase::RolledBack | Phase::Failed => {}
+        }
+    }
+
+    fn begin(&mut self, main: &ReplicaCounts, is_late: bool, now: i64) {
+        let Some(good) = self.good.as_ref().filter(|_| main.desired > 0) else {
+            self.pin = None;
+            return self.enter(Phase::Rolling, now);
+        };
+        self.trial = match self.policy.update.kind {
+            Strategy::Rolling => {
+                self.pin = None;
+                return self.enter(Phase::Rolling, now);
+            }
+            // An earlier rollout has left pods that would get requests, or hide that the trial fails.
+            _ if !main.is_uniform() && !is_late => return,
+            Strategy::Canary { share, .. } => Some(share.of(main.desired)),
+            Strategy::BlueGreen { .. } => {
+                self.pin = Some(revision_of(good).to_owned());
+                Some(main.desired)
+            }
+        };
+        self.enter(Phase::Trying, now);
+    }
+
+    fn enter(&mut self, phase: Phase, now: i64) {
+        (self.phase, self.since, self.progress) = (phase, now, 0);
+    }
+
+    /// Restarts the deadline with each further healthy pod, and fails when it has passed.
+    fn watch(&mut self, healthy: u32, is_late: bool, now: i64) {
+        if healthy > self.progress {
+            (self.progress, self.since) = (healthy, now);
+        } else if is_late {
+            self.fail(&format!("no new replica became healthy within {}", self.policy.update.deadline), now);
+        }
+    }
+
+    fn fail(&mut self, reason: &str, now: i64) {
+        if !(self.policy.update.rollback && self.go_back(reason, now)) {
+            self.reason = reason.to_owned();
+            // Without a rollback, the workload keeps its template. Pods on trial stay only if it is the good one.
+            if self.runs_target() {
+                (self.trial, self.pin) = (None, None);
+            }
+            self.enter(Phase::Failed, now);
+        }
+    }
+
+    /// Returns to the good revision. Returns false if there is none.
+    pub fn go_back(&mut self, reason: &str, now: i64) -> bool {
+        let Some(good) = &self.good else { return false };
+        if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {
+            self.pin = self.pin.as_ref().filter(|_| !self.runs_target()).map(|_| revision_of(good).to_owned());
+            (self.trial, self.reason) = (None, reason.to_owned());
+            self.enter(Phase::RollingBack, now);
+        }
+        true
+    }
+
+    /// Starts the rollout of the target again. Returns false unless it has failed or was rolled back.
+    pub fn retry(&mut self, now: i64) -> bool {
+        let is_over = matches!(self.phase, Phase::RolledBack | Phase::Failed);
+        if is_over {
+            let phase = if self.runs_target() { Phase::Rolling } else { Phase::Waiting };
+            if phase == Phase::Waiting {
+                self.trial = None;
+                self.pin = self.pin.as_ref().and(self.good.as_ref()).map(|good| revision_of(good).to_owned());
+            }
+            (self.is_confirmed, self.reason) = (false, String::new());
+            self.enter(phase, now);
+        }
+        is_over
+    }
+
+    /// True if the workload itself has the target's template.
+    fn runs_target(&self) -> bool {
+        match self.phase {
+            Phase::Rolling | Phase::Done => true,
+            Phase::Failed => self.trial.is_none(),
+            _ => self.good.is_none(),
+        }
+    }
+
+    /// True if the rollout waits for `icefield rollout confirm`.
+    pub fn needs_confirmation(&self) -> bool {
+        let asks = matches!(
+            self.policy.update.kind,
+            Strategy::Canary { wait: Wait::Confirm, .. } | Strategy::BlueGreen { wait: Wait::Confirm, .. }
+        );
+        asks && self.phase == Phase::Holding && !self.is_confirmed
+    }
+
+    /// True if a controller has to look at the workload again.
+    pub fn is_active(&self) -> bool {
+        !matches!(self.phase, Phase::Done | Phase::RolledBack)
+    }
+
+    /// Returns the workload as it must be now, with this record. `live` is the one that exists.
+    ///
+    /// Its kind and name are those of `live`: whoever can write a record must not make the controller write anything else.
+    pub fn main(&self, live: Option<&Object>) -> Object {
+        let mut object = self.good.as_ref().filter(|_| !self.runs_target()).unwrap_or(&self.target).clone();
+        if let Some(live) = live {
+            object.set(&["apiVersion"], live.text("/apiVersion"));
+            object.set(&["kind"], live.text("/kind"));
+            for field in ["namespace", "name", "resourceVersion"] {
+                object.set(&["metadata", field], live.0["metadata"][field].clone());
+            }
+        }
+        let is_held = self.phase == Phase::Waiting && self.is_first;
+        match (self.policy.replicas, object.text("/kind")) {
+            (Some(_), _) if is_held => object.set(&["spec", "replicas"], 0),
+            // An autoscaler's number is written back as it is. Leaving it out would reset it to 1.
+            (Some([least, most]), _) => {
+                let present = live.map_or(least, |live| live.count("/spec/replicas"));
+                object.set(&["spec", "replicas"], present.max(least).max(1).min(most));
+            }
+            (None, "Job") => object.set(&["spec", "suspend"], is_held),
+            (None, _) if is_held => object.set(&["spec", "template", "spec", "nodeSelector", keys::ROLLOUT], "waiting"),
+            (None, _) => {}
+        }
+        object.set(&["metadata", "annotations", keys::ROLLOUT], json!(self).to_string());
+        if self.is_active() {
+            object.set(&["metadata", "labels", keys::ROLLOUT], "active");
+        }
+        object
+    }
+
+    /// Returns the Deployment with the pods on trial, if there must be one beside `live`.
+    pub fn next(&self, live: &Object) -> Option<Object> {
+        let replicas = self.trial.filter(|_| live.text("/kind") == "Deployment")?;
+        let (id, mut spec) = (live.id(), self.target.0["spec"].clone());
+        retrack(&mut spec);
+        let mut labels = json!({ keys::TRACK: keys::NEXT, keys::ROLLOUT: "active" });
+        for key in [keys::DECLARATION, keys::SERVICE] {
+            labels[key] = live.label(key).into();
+        }
+        let owner =
+            json!({ "apiVersion": "apps/v1", "kind": id.kind, "name": id.name, "uid": live.text("/metadata/uid") });
+        let name = format!("{}-{}", id.name, keys::NEXT);
+        let metadata = json!({ "namespace": id.namespace, "name": name, "labels": labels, "ownerReferences": [owner] });
+        let mut next = Object(json!({ "apiVersion": "apps/v1", "kind": id.kind, "metadata": metadata, "spec": spec }));
+        next.set(&["spec", "replicas"], replicas);
+        Some(next)
+    }
+}
+
+/// Moves labels and selectors to the track of pods on trial.
+fn retrack(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.entry(keys::TRACK).and_modify(|track| *track = keys::NEXT.into());
+            fields.values_mut().for_each(retrack);
+        }
+        Value::Array(items) => items.iter_mut().for_each(retrack),
+        _ => {}
+    }
+}
