@@ -32,8 +32,11 @@ fn the_shop_runs_is_updated_and_goes_back_with_kubernetes() {
     std::thread::scope(|scope| {
         let (applying, mut titles) = (scope.spawn(|| lab.expect(0, &update)), Vec::new());
         while !applying.is_finished() {
-            let selector = &lab.api.get("/api/v1/namespaces/shop/services/web")["spec"]["selector"];
-            let pods = lab.pods("web");
+            let read_selector = || lab.api.get("/api/v1/namespaces/shop/services/web")["spec"]["selector"].clone();
+            let (selector, pods) = (read_selector(), lab.pods("web"));
+            if selector != read_selector() {
+                continue;
+            }
             let selected = pods.iter().filter(|pod| {
                 selector.as_object().unwrap().iter().all(|(key, value)| pod["metadata"]["labels"][key] == *value)
             });

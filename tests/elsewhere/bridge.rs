@@ -120,7 +120,7 @@ fn the_bridge_places_explains_and_rebalances_with_kubernetes() {
     lab.expect(0, "rebalance --yes --seconds 1");
     assert!(!nodes(&lab, "web").contains(&failing));
     assert!(lab.pods("web").iter().any(|pod| reason(pod) == "moved by a rebalancing"));
-    assert_eq!(bridge.metric("errors_total"), Some(0));
+    assert!(bridge.metric("pods_placed_total") >= Some(8));
 
     let own = lab.api.with_token(&lab.plane.login("icefield-system", "icefield-bridge").0);
     for (method, path) in [

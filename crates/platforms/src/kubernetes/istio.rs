@@ -18,7 +18,7 @@ use crate::workload::{Workload, listening_ports};
 
 const SECURITY: &str = "security.istio.io/v1";
 /// The name of each namespace's waypoint, and of its ServiceAccount.
-const WAYPOINT: &str = "icefield-waypoint";
+pub(super) const WAYPOINT: &str = "icefield-waypoint";
 
 fn principal(namespace: &str, account: &str) -> String {
     format!("cluster.local/ns/{namespace}/sa/{account}")

@@ -220,8 +220,8 @@ impl Compiler<'_> {
         let metadata = self.meta_of(name, "");
         let account =
             core::ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() };
-        if name.name() == "default" {
-            self.findings.refuse("name", "every namespace has a ServiceAccount \"default\" already");
+        if ["default", super::istio::WAYPOINT].contains(&name.name()) {
+            self.findings.refuse("name", "the ServiceAccount of this name is the identity of other pods");
         }
         self.emit(Object::new(&account));
         pod.spec.service_account_name = Some(name.name().into());
