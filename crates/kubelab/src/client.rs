@@ -72,14 +72,19 @@ impl ApiClient {
     /// twenty seconds. `path` has a query.
     pub fn watch(&self, path: &str, mut seen: impl FnMut(&Value) -> bool) {
         self.runtime.block_on(async {
-            let request = self.http.get(format!("{}{path}&watch=1", self.url)).bearer_auth(&self.token);
-            let (mut answer, mut buffer) = (request.send().await.unwrap(), Vec::new());
-            while let Ok(Ok(Some(chunk))) = tokio::time::timeout(Duration::from_secs(20), answer.chunk()).await {
-                buffer.extend(chunk);
-                while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-                    let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap();
-                    if seen(&event["object"]) {
-                        return;
+            // The server ends a watch that falls behind. A new one begins with all objects as they are.
+            loop {
+                let request = self.http.get(format!("{}{path}&watch=1", self.url)).bearer_auth(&self.token);
+                let (mut answer, mut buffer) = (request.send().await.unwrap(), Vec::new());
+                loop {
+                    let Ok(chunk) = tokio::time::timeout(Duration::from_secs(20), answer.chunk()).await else { return };
+                    let Ok(Some(chunk)) = chunk else { break };
+                    buffer.extend(chunk);
+                    while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                        let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap();
+                        if seen(&event["object"]) {
+                            return;
+                        }
                     }
                 }
             }
