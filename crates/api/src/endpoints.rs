@@ -1,11 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_plan::Endpoint;
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Millis, Name, ReplicaIndex, Revision, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Endpoints;
+use crate::{Endpoints, bounded};
 
 /// The endpoints of one service, as a watch of them returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,4 +44,84 @@ pub struct EndpointMark {
     pub epoch: u64,
     /// The index, which rises with every change.
     pub index: u64,
+}
+
+/// A request for changes of the endpoints of some services. It names what its sender has by hashes, so any server can answer it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EndpointWatch {
+    /// The known [`EndpointNews::directory`].
+    pub directory: Option<Revision>,
+    /// The services to follow, each with the hash of its known endpoints.
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::SERVICES }>")]
+    pub services: BTreeMap<ServiceName, Option<Revision>>,
+    /// The longest time to wait for a change; at most a minute.
+    pub wait: Millis,
+}
+
+impl EndpointWatch {
+    /// The most services of one request.
+    pub const SERVICES: usize = 50_000;
+}
+
+/// The answer to an [`EndpointWatch`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EndpointNews {
+    /// The cluster's name; absent before the first apply.
+    pub cluster: Option<Name>,
+    /// True if the cluster is so large that only the requested services are sent. Otherwise all are.
+    pub on_demand: bool,
+    /// The hash of the two values above and of the names of all services.
+    pub directory: Revision,
+    /// The names of all services; absent if the directory is the known one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub names: Option<BTreeSet<ServiceName>>,
+    /// The services whose endpoints are not the known ones.
+    pub services: BTreeMap<ServiceName, EndpointDifference>,
+}
+
+/// The way from one list of a service's endpoints to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EndpointDifference {
+    /// The hash of the list that it starts from; absent for an empty one.
+    pub from: Option<Revision>,
+    /// The hash of the list that it leads to.
+    pub to: Revision,
+    /// The endpoints that are new or have changed.
+    pub set: Vec<Endpoint>,
+    /// The indexes of the endpoints that are gone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<ReplicaIndex>,
+}
+
+impl EndpointDifference {
+    /// Compares two lists, which are sorted by index.
+    pub fn between(before: Option<&Endpoints>, after: &Endpoints) -> Self {
+        fn find(list: &[Endpoint], index: ReplicaIndex) -> Option<&Endpoint> {
+            list.get(list.binary_search_by_key(&index, |endpoint| endpoint.index).ok()?)
+        }
+        let old = before.map_or(&[][..], |before| &before.endpoints);
+        let set = after.endpoints.iter().filter(|endpoint| find(old, endpoint.index) != Some(endpoint));
+        let removed =
+            old.iter().map(|endpoint| endpoint.index).filter(|index| find(&after.endpoints, *index).is_none());
+        Self {
+            from: before.map(|before| before.revision),
+            to: after.revision,
+            set: set.cloned().collect(),
+            removed: removed.collect(),
+        }
+    }
+
+    /// Returns the list that it leads to; `None` if it does not start from `known`.
+    pub fn apply(self, known: Option<&Endpoints>) -> Option<Endpoints> {
+        let old = match self.from {
+            Some(from) => known.filter(|known| known.revision == from)?.endpoints.as_slice(),
+            None => &[],
+        };
+        let mut all: BTreeMap<_, _> =
+            old.iter().cloned().chain(self.set).map(|endpoint| (endpoint.index, endpoint)).collect();
+        for index in &self.removed {
+            all.remove(index);
+        }
+        Some(Endpoints { revision: self.to, endpoints: all.into_values().collect() })
+    }
 }

@@ -165,6 +165,17 @@ pub struct Alive {
     pub started: Timestamp,
     /// The number of the report that is still true; see [`Heartbeat::number`].
     pub number: u64,
+    /// True if the agent knows that the endpoints which its replicas use have not changed. Only then may the heartbeat be answered
+    /// without the leader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quiet: bool,
+}
+
+impl Alive {
+    /// Confirms report `number` of the agent that was `started` then, and asks for changed endpoints.
+    pub const fn new(started: Timestamp, number: u64) -> Self {
+        Self { started, number, quiet: false }
+    }
 }
 
 /// A machine's resources.
@@ -249,6 +260,9 @@ pub struct HeartbeatReply {
     /// The revision of the list of servers in [`crate::TrustAnswer`]; absent in a cluster without certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<Revision>,
+    /// The node that the agent is to watch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<crate::WatchedNode>,
 }
 
 /// The endpoints of a service: its healthy replicas.

@@ -42,8 +42,10 @@ pub mod operations;
 mod package;
 mod past_generation;
 mod path;
+mod reach;
 mod rebalance;
 mod registry_login;
+mod relay;
 mod report;
 mod repository;
 mod request_kind;
@@ -91,7 +93,7 @@ pub use declaration::{Declaration, Release, Releases};
 pub use drain::{Bond, DrainFate, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
 pub use driver::{Driver, InvalidDriver};
 pub use ended_log::{EndedLog, EndedLogs};
-pub use endpoints::{EndpointChanges, EndpointMark, ServiceEndpoints};
+pub use endpoints::{EndpointChanges, EndpointDifference, EndpointMark, EndpointNews, EndpointWatch, ServiceEndpoints};
 pub use enrol::{EnrolAnswer, EnrolRequest, RenewAnswer, RenewRequest};
 pub use error::{ErrorBody, ErrorCode};
 pub use event::{Event, EventKind, Events, NoteAnswer, NoteRequest};
@@ -117,10 +119,12 @@ pub use operations::OPERATIONS;
 pub use package::{FilePart, PackageProgress};
 pub use past_generation::PastGeneration;
 pub use path::{PathValue, percent_encode};
+pub use reach::{Reach, Unreachable, WatchedNode};
 pub use rebalance::{
     RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStatus, RebalanceStop,
 };
 pub use registry_login::{RegistryLogin, RegistryLoginRequest};
+pub use relay::{NodeAnswer, NodeMessage, RelayAnswer, RelayBatch, Vouching};
 pub use report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
 pub use repository::{
     BranchTrial, GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep,

@@ -27,6 +27,8 @@ pub struct Operation {
     pub is_write: bool,
     /// True if the server that is asked answers from its own state, and does not forward the request to the leader.
     pub is_local: bool,
+    /// True if the server that an agent asks answers it, and passes on to the leader only what that needs.
+    pub is_relayed: bool,
     /// The longest time that a server works on an answer, if that is more than a few seconds.
     pub work: Duration,
     /// The query parameters, each with its description.
@@ -94,6 +96,7 @@ const fn declare(
         body: BodySize::Small,
         is_write,
         is_local: false,
+        is_relayed: false,
         work: Duration::ZERO,
         query: &[],
         request: None,
@@ -116,6 +119,12 @@ impl Operation {
     /// Sets the longest time that a server works on an answer, in seconds.
     pub(crate) const fn works_for(mut self, seconds: u64) -> Self {
         self.work = Duration::from_secs(seconds);
+        self
+    }
+
+    /// Declares that each server answers the agents that are connected to it.
+    pub(crate) const fn relayed(mut self) -> Self {
+        self.is_relayed = true;
         self
     }
 

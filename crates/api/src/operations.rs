@@ -18,18 +18,19 @@ use crate::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
     BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, DeniedCalls, Done, DrainReport, EndedLogs,
-    EndpointChanges, EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest,
-    Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
-    JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis,
-    LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas, NodeSample, NodeSecrets,
-    NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration, PlanReport, RebalanceAnswer,
-    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, Releases,
-    RenewAnswer, RenewRequest, Replay, Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer,
-    RolloutHistory, RotateRequest, RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets,
-    SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate,
-    ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status,
-    Text, TimeSeries, TrustAnswer, TypedOperation, Usage, UserTokenRequest, UserTokenRotation, UserTokens,
-    VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
+    EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events,
+    FilePart, FollowRequest, Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History,
+    HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest,
+    JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas,
+    NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration,
+    PlanReport, Reach, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop,
+    RegistryLogin, RegistryLoginRequest, RelayAnswer, RelayBatch, Releases, RenewAnswer, RenewRequest, Replay,
+    Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest,
+    RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList,
+    SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail,
+    ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status, Text, TimeSeries, TrustAnswer,
+    TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice,
+    VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
 /// The query of an operation that reads something.
@@ -192,12 +193,13 @@ operations! {
     SteerBaseRollout(RolloutAction) -> BaseRolloutAnswer =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
-    /// Returns a node's generation; 404 if it has none.
-    GetNodePlan() -> Generation = get("node-plan", "/v1/nodes/{node}/plan", NodeOrAdmin, NodePlan).query(WATCH);
+    /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
+    GetNodePlan() -> Generation = get("node-plan", "/v1/nodes/{node}/plan", NodeOrAdmin, NodePlan).query(WATCH).relayed();
     /// Reports and registers a node.
     SendHeartbeat(Heartbeat) -> HeartbeatReply = post("heartbeat", "/v1/nodes/{node}/heartbeat", Node, Report)
         .body(BodySize::Heartbeat)
-        .changes_nothing();
+        .changes_nothing()
+        .relayed();
 
     /// Lists the volumes on nodes' own disks, also those left behind.
     ListVolumes() -> Volumes = get("volumes", "/v1/volumes", Viewer, Read).query(READ);
@@ -259,7 +261,8 @@ operations! {
     /// Returns the login for one registry from a secret with such logins, so that the client can pull an image. It is audited.
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
     /// Returns the values of the secrets that the node's plan names.
-    GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read);
+    GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read)
+        .query(&[("only", "The numbers of the versions that the node lacks, with commas between them. All without it.")]);
     /// Issues the certificate for the mesh of a service on the node.
     IssueServiceCertificate(ServiceCertificateRequest) -> ServiceCertificate =
         post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).changes_nothing();
@@ -292,7 +295,7 @@ operations! {
     ]);
     /// Confirms an agent's last report.
     ConfirmHeartbeat(Alive) -> HeartbeatReply =
-        post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing();
+        post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing().relayed();
 
     /// Lists the repositories of the user's namespaces.
     ListRepositories() -> Repositories = get("repositories", "/v1/repositories", Deployer, Read);
@@ -324,7 +327,7 @@ operations! {
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
     SendSample(NodeSample) -> SampleOrder =
-        post("sample", "/v1/nodes/{node}/sample", Node, NodePlan).body(BodySize::Heartbeat).changes_nothing();
+        post("sample", "/v1/nodes/{node}/sample", Node, NodePlan).body(BodySize::Heartbeat).changes_nothing().relayed();
     /// Returns the measurements of a subject over time.
     GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().works_for(5).query(&[
         ("service", "A service. Without it and without `node`, the subject is the cluster."),
@@ -364,4 +367,15 @@ operations! {
     GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).local().works_for(10);
     /// Exchanges the code of a provider of OpenID Connect for a token.
     LogIn(LoginRequest) -> LoginAnswer = post("login", "/v1/login", Anyone, Read).works_for(20).changes_nothing();
+    /// Passes on the messages of agents to the leader.
+    Relay(RelayBatch) -> RelayAnswer = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
+    /// Waits for changes of the endpoints of some services, and returns them as differences.
+    WatchEndpoints(EndpointWatch) -> EndpointNews = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodePlan)
+        .body(BodySize::Heartbeat)
+        .works_for(60)
+        .changes_nothing()
+        .relayed();
+    /// Reports that the node which this one watches no longer answers. The leader then has others try it.
+    ReportUnreachable(Unreachable) -> Reach =
+        post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
 }

@@ -92,6 +92,8 @@ enum Figure {
         #[arg(long, default_value_t = 20)]
         runs: usize,
     },
+    /// Nodes in network namespaces whose cables are pulled, or whose agents stall: goal p99 1 s, and no false alarm
+    Failover(day::failover::FailoverArguments),
     /// Agents and servers that are paused for up to a second: goal no node is declared lost for it
     Stall {
         /// Number of pauses
@@ -171,10 +173,9 @@ enum Figure {
         #[arg(long, default_value_t = 5)]
         seconds: u64,
     },
-    /// 5,000 simulated agents and 50,000 replicas on three servers: goals 20,000 committed placements per second, and
-    /// at most a quarter of a core and 512 MiB for each server once nothing changes
+    /// 50,000 simulated agents and 1,000,000 replicas on three servers: goal 60 s for each storm, without loss of the leader
     Scale(scale::ScaleArguments),
-    /// The history and the dashboard of that fleet: goals 300 MiB, 2 GiB of disk, 10 % of a core, and 1 s to draw and to
+    /// The history and the dashboard of 5,000 agents: goals 300 MiB, 2 GiB of disk, 10 % of a core, and 1 s to draw and to
     /// follow; 300 kB and 500 ms for the first page; 0.05 % of a core for an agent's metrics
     Observe(scale::observe::ObserveArguments),
     /// Time to evaluate and place examples/fleet and write it as Nix files: goal 2 s
@@ -282,6 +283,8 @@ enum Figure {
     /// The placement engine alone, with the workloads of Kubernetes' scheduler_perf; without --shape, 10,000 nodes and
     /// 1,000,000 replicas, followed by small changes
     Placement(placement::PlacementArguments),
+    /// Traffic between nodes for services that talk in groups: goal 60 % less with `talks_to` than without
+    Talk(placement::TalkArguments),
     /// Better assignments for an instance of ROADEF/EURO 2012, Google's machine reassignment problem
     Roadef(roadef::Roadef),
     /// A day of operations on three servers and five nodes, each a machine of its own, while clients call all the time:
@@ -314,6 +317,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::DevStart { runs } => print(common, &dev_start::measure(common, *runs)?),
             Figure::ReplicaKill { runs } => print(common, &replica_kill::measure(common, *runs).await?),
             Figure::NodeKill { runs } => print(common, &node_kill::measure(common, *runs).await?),
+            Figure::Failover(arguments) => print(common, &day::failover::measure(common, *arguments)?),
             Figure::Stall { runs, seed } => {
                 let stall = stall::measure(common, *runs, *seed).await?;
                 print(common, &stall)?;
@@ -341,7 +345,9 @@ fn run(bench: &Bench) -> Result<(), Failure> {
                 let each = std::time::Duration::from_secs((*seconds).max(1));
                 print(common, &raft_writes::measure(common, (*clients).max(1), (*rounds).max(1), each).await?)
             }
-            Figure::Scale(arguments) => print(common, &scale::measure(common, *arguments).await?),
+            Figure::Scale(arguments) => {
+                scale::measure(common, *arguments).await?.map_or(Ok(()), |it| print(common, &it))
+            }
             Figure::Observe(arguments) => print(common, &scale::observe::measure(common, *arguments).await?),
             Figure::Compile { runs } => print(common, &compile::measure(common, *runs)?),
             Figure::NixEvals { nodes, sample } => {
@@ -381,6 +387,7 @@ fn run(bench: &Bench) -> Result<(), Failure> {
                 Some(shape) => print(common, &placement::measure_shape(arguments, shape)?),
                 None => print(common, &placement::measure_large(arguments)?),
             },
+            Figure::Talk(arguments) => print(common, &placement::measure_talk(arguments)),
             Figure::Roadef(roadef) => print(common, &roadef::measure(roadef)?),
             Figure::Day(arguments) => {
                 let day = day::live(common, arguments)?;

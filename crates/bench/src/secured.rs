@@ -151,7 +151,8 @@ fn spawn(mut command: impl std::borrow::BorrowMut<Command>) -> Result<Child, Fai
     Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?)
 }
 
-async fn token(data: &Path) -> Result<UserToken, Failure> {
+/// Waits for the first admin's token in a server's folder.
+pub(crate) async fn token(data: &Path) -> Result<UserToken, Failure> {
     let began = Instant::now();
     loop {
         match std::fs::read_to_string(data.join("admin-token")) {

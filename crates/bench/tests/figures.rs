@@ -60,3 +60,15 @@ fn a_day_of_operations_loses_nothing_with_netns() {
     assert_eq!((&day["met"], &day["failed_without_excuse"]), (&true.into(), &0.into()), "{day:#}");
     assert!(day["calls"]["calls"].as_u64() > Some(1_000) && day["counted"].as_u64() > Some(100), "{day:#}");
 }
+
+#[test]
+fn a_cut_cable_is_told_from_a_stalled_agent_with_netns() {
+    if let Err(reason) = Hosts::new(0) {
+        eprintln!("SKIPPED: no machines can be made: {reason}");
+        return;
+    }
+    let figure = measure(&["failover", "--cuts", "3", "--stalls", "5"]);
+    assert!(figure["false_alarms"] == 0 && figure["disturbed_by_stalls"] == 0, "{figure:#}");
+    // A short cut may end before the witnesses have been asked, but not all three do.
+    assert!(figure["taken_back"].as_u64() > Some(0), "{figure:#}");
+}

@@ -83,8 +83,9 @@ impl fmt::Debug for Http {
     }
 }
 
-/// The time after which a silent connection is probed, and the timeout of the probe.
-const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(5));
+/// The time after which a silent connection is probed, and the timeout of the probe. Heartbeats come more often, so agents
+/// need no probes while they are answered.
+const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(21), Duration::from_secs(5));
 
 /// The reason why creating a client cannot fail.
 const BUILT: &str = "a client with a TLS configuration of ours needs nothing that could be missing";

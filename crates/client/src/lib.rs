@@ -12,6 +12,8 @@ mod body;
 mod client;
 mod http;
 mod keyring;
+mod pace;
+mod reach;
 mod untrusted;
 
 pub use body::read_body;
@@ -23,4 +25,6 @@ pub use keyring::{
     Applicant, AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList,
     SurveyResult, join, write_secret,
 };
+pub use pace::{Pace, jitter};
+pub use reach::reach;
 pub use untrusted::send_untrusted;

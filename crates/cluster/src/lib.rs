@@ -16,6 +16,7 @@
 pub mod access;
 mod catalog;
 mod count;
+mod endpoint_table;
 pub mod observe;
 mod rate_limit;
 pub mod reconcile;
@@ -23,5 +24,6 @@ pub mod state;
 pub mod view;
 
 pub use catalog::EndpointCatalog;
+pub use endpoint_table::EndpointTable;
 pub use rate_limit::{Rate, RateLimits};
 pub use state::{Applied, Command, State};

@@ -41,6 +41,8 @@ pub(crate) enum Verdict {
     Answered,
     /// The name is outside the clusters' domain.
     Outside,
+    /// The endpoints have to be fetched first. The answer that is ready says that the server has failed.
+    Lacking,
     /// The query must not be answered.
     Drop,
 }
@@ -90,9 +92,9 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
         refuse(query, Rcode::REFUSED, context.recursive, out);
         return Verdict::Answered;
     }
-    let found = zone.cluster.as_ref().map(|_| zone.look_up(labels)).filter(Lookup::is_resolved);
-    Answer { zone, message, context }.write(question.qname(), question.qtype(), found, out);
-    Verdict::Answered
+    let found = zone.cluster.as_ref().map(|_| zone.look_up(labels));
+    Answer { zone, message, context }.write(question.qname(), question.qtype(), found.filter(Lookup::is_resolved), out);
+    if matches!(found, Some(Lookup::Listed)) { Verdict::Lacking } else { Verdict::Answered }
 }
 
 /// Writes an answer without any records.

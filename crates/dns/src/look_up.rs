@@ -17,6 +17,8 @@ pub(crate) enum Lookup<'a> {
     Replica(&'a Replica),
     /// The name of a service's port.
     Port(&'a Service, &'a str),
+    /// The name belongs to a service whose endpoints have not been fetched.
+    Listed,
     /// The name does not exist.
     Nothing,
 }
@@ -27,6 +29,7 @@ impl Lookup<'_> {
         match self {
             Self::Service(service) | Self::Port(service, _) => !service.is_unresolved(),
             Self::Replica(replica) => !replica.addresses.is_empty(),
+            Self::Listed => false,
             Self::Outside | Self::Apex | Self::EmptyNonTerminal | Self::Nothing => true,
         }
     }
@@ -72,7 +75,9 @@ impl Zone {
 
 /// Returns the meaning of the labels before a service's name.
 fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
+    service.is_asked.store(true, std::sync::atomic::Ordering::Relaxed);
     match before {
+        _ if service.is_only_listed => Lookup::Listed,
         [] => Lookup::Service(service),
         ["_tcp" | "_udp"] => Lookup::EmptyNonTerminal,
         [port, protocol @ ("_tcp" | "_udp")] => match port.strip_prefix('_') {

@@ -27,6 +27,8 @@ pub(crate) struct Resolver {
     zone: Arc<RwLock<Zone>>,
     forwarder: Forwarder,
     rotation: AtomicU64,
+    /// The places of the queries that wait for endpoints.
+    waiting: tokio::sync::Semaphore,
     pub(crate) counts: Arc<QueryCounts>,
 }
 
@@ -37,6 +39,7 @@ impl Resolver {
             zone,
             forwarder: Forwarder::new(forward, address),
             rotation: AtomicU64::new(seed),
+            waiting: tokio::sync::Semaphore::new(256),
             counts: Arc::default(),
         }
     }
@@ -46,6 +49,7 @@ impl Resolver {
         match self.answer_from_zone(query, transport, client, out) {
             Verdict::Drop => return false,
             Verdict::Answered => {}
+            Verdict::Lacking => self.answer_when_loaded(query, transport, client, out).await,
             Verdict::Outside => self.forward(query, transport, out).await,
         }
         true
@@ -76,9 +80,38 @@ impl Resolver {
             Verdict::Answered => answered,
             Verdict::Outside => forwarded,
             Verdict::Drop => dropped,
+            Verdict::Lacking => return verdict,
         };
         count.fetch_add(1, Ordering::Relaxed);
         verdict
+    }
+
+    /// Has the endpoints for a query fetched, and answers it. If that takes too long, or too many queries wait, `out` keeps its failure.
+    pub(crate) async fn answer_when_loaded(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        client: Client,
+        out: &mut Vec<u8>,
+    ) {
+        /// The longest wait. Clients repeat a query after five seconds.
+        const PATIENCE: std::time::Duration = std::time::Duration::from_secs(3);
+        let (lacking, loaded) = {
+            let zone = self.zone.read().unwrap_or_else(PoisonError::into_inner);
+            (zone.lacking(), Arc::clone(&zone.loaded))
+        };
+        lacking.notify_one();
+        let Ok(_place) = self.waiting.try_acquire() else { return };
+        let answered = async {
+            loop {
+                let next = loaded.notified();
+                if self.answer_from_zone(query, transport, client, out) != Verdict::Lacking {
+                    return;
+                }
+                next.await;
+            }
+        };
+        let _ = tokio::time::timeout(PATIENCE, answered).await;
     }
 
     /// Forwards a query to other resolvers, and writes their answer to `out`.

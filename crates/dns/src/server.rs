@@ -146,13 +146,20 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
                     // If the answer gets lost, the client asks again.
                     let _ = socket.try_send_to(&out, from);
                 }
-                Verdict::Outside => {
+                verdict @ (Verdict::Outside | Verdict::Lacking) => {
                     let socket = Arc::clone(&socket);
                     let resolver = Arc::clone(&resolver);
                     let query = query.to_vec();
+                    let mut out = if verdict == Verdict::Lacking { out.clone() } else { Vec::new() };
                     tokio::spawn(async move {
-                        let mut out = Vec::new();
-                        resolver.forward(&query, Transport::Udp, &mut out).await;
+                        match verdict {
+                            Verdict::Lacking => {
+                                resolver
+                                    .answer_when_loaded(&query, Transport::Udp, Client::at(from.ip()), &mut out)
+                                    .await
+                            }
+                            _ => resolver.forward(&query, Transport::Udp, &mut out).await,
+                        }
                         let _ = socket.send_to(&out, from).await;
                     });
                 }

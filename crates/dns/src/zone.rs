@@ -1,8 +1,11 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
+use tokio::sync::Notify;
 
 /// The time that clients may cache an answer, in seconds. It also applies to answers that a name does not exist.
 pub const TTL: u32 = 1;
@@ -20,6 +23,10 @@ pub struct Zone {
     namespaces: HashMap<String, usize>,
     /// The resolved addresses of nodes that are known by a host name.
     hosts: HashMap<String, Vec<IpAddr>>,
+    /// Notified when a query needs the endpoints of a service that is only listed.
+    pub(crate) lacking: Arc<Notify>,
+    /// Notified when a listed service gets its endpoints.
+    pub(crate) loaded: Arc<Notify>,
 }
 
 /// A service.
@@ -37,6 +44,10 @@ pub(crate) struct Service {
     only_udp: Vec<Name>,
     /// All endpoints, if at least one of them has a host name instead of an IP address. Otherwise this is empty.
     named: Vec<Endpoint>,
+    /// True if only its name is known; see [`Zone::list`].
+    pub(crate) is_only_listed: bool,
+    /// True if a query has asked for it since the last [`Zone::take_asked`].
+    pub(crate) is_asked: AtomicBool,
 }
 
 /// A healthy replica.
@@ -97,13 +108,36 @@ impl Zone {
         entry.v6.sort_unstable();
         entry.v6.dedup();
         entry.replicas.sort_unstable_by_key(|replica| replica.index);
-        if self.services.insert(service.clone(), entry).is_none()
+        let before = self.services.insert(service.clone(), entry);
+        if let Some((before, now)) = before.as_ref().zip(self.services.get_mut(service)) {
+            now.is_asked = before.is_asked.load(Ordering::Relaxed).into();
+        }
+        self.loaded.notify_waiters();
+        if before.is_none()
             && let Some(namespace) = service.namespace()
         {
             self.of_namespaces.entry(service.name().to_owned()).or_default().push(service.clone());
             *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
         }
         self.serial = self.serial.wrapping_add(1);
+    }
+
+    /// Sets a service whose endpoints are fetched only when they are needed. A query for it notifies [`Self::lacking`], and waits a
+    /// moment for [`Self::set`].
+    pub fn list(&mut self, service: &ServiceName) {
+        self.set(service, &[]);
+        self.services.get_mut(service).into_iter().for_each(|entry| entry.is_only_listed = true);
+    }
+
+    /// Returns the signal that a query needs the endpoints of a listed service.
+    pub fn lacking(&self) -> Arc<Notify> {
+        Arc::clone(&self.lacking)
+    }
+
+    /// Returns the services that queries have asked for since the last call.
+    pub fn take_asked(&self) -> Vec<ServiceName> {
+        let asked = self.services.iter().filter(|(_, service)| service.is_asked.swap(false, Ordering::Relaxed));
+        asked.map(|(name, _)| name.clone()).collect()
     }
 
     /// Sets the addresses of a host name. As long as it has none, queries for replicas on that node cannot be answered.

@@ -98,6 +98,18 @@ impl Program {
         Err(io::Error::other(format!("{command:?} does not start")))
     }
 
+    /// Stops the program for `time`.
+    ///
+    /// # Errors
+    /// The program has ended.
+    pub fn stall(&self, time: Duration) -> io::Result<()> {
+        kill_process(self.inside, Signal::STOP)?;
+        std::thread::sleep(time);
+        kill_process(self.inside, Signal::CONT)?;
+        // `nsenter` stops together with its child.
+        Ok(kill_process(Pid::from_child(&self.outside), Signal::CONT)?)
+    }
+
     /// Sends the program a signal and waits until it has ended.
     ///
     /// # Errors

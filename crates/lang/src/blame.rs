@@ -87,7 +87,10 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
             && matches!(field, "resources" | "volumes");
     let refers = label
         || resource
-        || matches!(field, "uses" | "after" | "base" | "tolerate" | "namespace" | "services" | "routes" | "allow");
+        || matches!(
+            field,
+            "uses" | "talks_to" | "after" | "base" | "tolerate" | "namespace" | "services" | "routes" | "allow"
+        );
     let consequence = match field {
         "run" | "env" | "health" => is_service && broken(&["ports", "env", "files"]),
         "files" => broken(&["ports", "volumes", "env"]) || declarations.any_broken(Kind::Services, "ports"),
@@ -98,7 +101,7 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
         "deadline" | "name" => broken(&["metrics"]),
         "spread" => broken(&["replicas", "daemon"]),
         "reserve" => broken(&["cpu", "memory", "resources"]),
-        "uses" | "keep_with" | "keep_from" => declarations.any_broken(Kind::Services, "name"),
+        "uses" | "keep_with" | "keep_from" | "talks_to" => declarations.any_broken(Kind::Services, "name"),
         "after" | "services" => {
             [Kind::Services, Kind::Jobs].into_iter().any(|kind| declarations.any_broken(kind, "name"))
         }

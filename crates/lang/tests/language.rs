@@ -246,3 +246,15 @@ fn an_evaluation_survives_json() {
         assert_eq!(serde_json::from_str::<icefield_lang::Evaluation>(&text).unwrap(), evaluation);
     }
 }
+
+#[test]
+fn traffic_is_no_part_of_what_runs() {
+    let file = |traffic: &str| {
+        let place = "run = exec(['true']), namespace = 'shop'";
+        good(&format!("cluster('c')\nnamespace('shop')\nservice('api', {place})\nservice('web', {place}, {traffic})\n"))
+    };
+    let (silent, talking) = (file("").resolve(), file("talks_to = {'api': '20MiB'}").resolve());
+    let web = &talking.services["shop/web"];
+    assert_eq!(web.rules.talks_to, [("shop/api".parse().unwrap(), Bytes::new(20 << 20))].into());
+    assert_eq!(web.revision(), silent.services["shop/web"].revision());
+}

@@ -12,6 +12,7 @@ use crate::exchange::exchange;
 use crate::handshake::{Secured, Security, secure};
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
+use crate::turns::HandshakeTurns;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
 /// The pause after a connection could not be accepted.
@@ -22,6 +23,7 @@ struct Listening<H> {
     security: Security,
     limits: Limits,
     host: Arc<H>,
+    turns: HandshakeTurns,
 }
 
 /// Accepts and serves connections until `end` completes, and then waits until the requests in progress are answered.
@@ -35,7 +37,7 @@ pub async fn serve<H: Host>(
 ) {
     let (ending, ends) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
-    let listening = Arc::new(Listening { security, limits, host });
+    let listening = Arc::new(Listening { security, limits, host, turns: HandshakeTurns::new() });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {
@@ -43,8 +45,11 @@ pub async fn serve<H: Host>(
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
                     let slot = pool.admit(from.ip());
-                    let served = connection(stream, from.ip(), Arc::clone(&slot), Arc::clone(&listening), ends.clone());
-                    slot.serve_by(connections.spawn(served));
+                    let (own, shared, ends) = (Arc::clone(&slot), Arc::clone(&listening), ends.clone());
+                    slot.serve_by(match listening.host.crowd_runtime(from.ip()) {
+                        Some(runtime) => connections.spawn_on(of_crowd(stream, from.ip(), own, shared, ends), runtime),
+                        None => connections.spawn(connection(stream, from.ip(), own, shared, ends)),
+                    });
                 }
                 Err(error) => recover(&error, &pool).await,
             },
@@ -61,6 +66,22 @@ pub async fn serve<H: Host>(
     while connections.join_next().await.is_some() {}
 }
 
+/// Serves a connection on the runtime that polls this future, once its handshake has its turn.
+async fn of_crowd<H: Host>(
+    stream: TcpStream,
+    address: IpAddr,
+    slot: Arc<ConnectionSlot>,
+    listening: Arc<Listening<H>>,
+    ends: watch::Receiver<bool>,
+) {
+    if listening.turns.wait().await
+        // The socket must leave the listener's runtime, which would otherwise be woken for each packet.
+        && let Ok(stream) = stream.into_std().and_then(TcpStream::from_std)
+    {
+        connection(stream, address, slot, listening, ends).await;
+    }
+}
+
 async fn connection<H: Host>(
     stream: TcpStream,
     address: IpAddr,
@@ -71,7 +92,7 @@ async fn connection<H: Host>(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "a connection may be slow");
     }
-    let Listening { security, limits, host } = &*listening;
+    let Listening { security, limits, host, .. } = &*listening;
     let until = Instant::now() + limits.authentication_timeout;
     // Each kind of connection boxes its own state. Without the boxes, every one of thousands of connections would need
     // room for all kinds.

@@ -21,6 +21,12 @@ pub trait Host: Send + Sync + 'static {
     /// prove their identity with a request.
     fn accept(&self, client: NewClient) -> Option<impl Answers<Self::Body> + use<Self>>;
 
+    /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
+    /// Their handshakes take turns, and those that would wait for long are refused.
+    fn crowd_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
+        None
+    }
+
     /// Called when the last open connection has been closed.
     fn on_idle(&self) {}
 }

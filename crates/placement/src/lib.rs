@@ -56,6 +56,8 @@
 //!   all the service's replicas were in its domain.
 //! - **Prefer.** Each matching preference gives its weight. So one replica more or less under the first spread outweighs
 //!   any single preference; under the second, a preference above 64 outweighs one replica.
+//! - **Traffic.** Each MiB per second of `talks_to` that stays on a node gives a point, to replicas of both services. The
+//!   part that stays on a node is the smaller of the two services' shares of their replicas there.
 //! - **Reserve.** Each unit that is used of a soft reserve costs points.
 //! - **Balance.** Each free unit of one resource costs points if too little of another resource is free with it.
 //! - **Layout.** A node costs its fullness × the share that its replicas take of it × its size relative to the largest

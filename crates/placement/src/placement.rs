@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName};
 use schemars::JsonSchema;
@@ -22,7 +23,8 @@ pub struct Assignment {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Placement {
-    services: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Assignment>>,
+    // Copies share the services that have not changed.
+    services: BTreeMap<ServiceName, Arc<BTreeMap<ReplicaIndex, Assignment>>>,
 }
 
 impl Placement {
@@ -38,12 +40,12 @@ impl Placement {
 
     /// Sets the place of `replica` and returns its previous one.
     pub fn insert(&mut self, replica: ReplicaId, assignment: Assignment) -> Option<Assignment> {
-        self.services.entry(replica.service).or_default().insert(replica.index, assignment)
+        Arc::make_mut(self.services.entry(replica.service).or_default()).insert(replica.index, assignment)
     }
 
     /// Removes `replica` and returns its previous place.
     pub fn remove(&mut self, replica: &ReplicaId) -> Option<Assignment> {
-        let indexes = self.services.get_mut(&replica.service)?;
+        let indexes = Arc::make_mut(self.services.get_mut(&replica.service)?);
         let removed = indexes.remove(&replica.index);
         if indexes.is_empty() {
             self.services.remove(&replica.service);
@@ -53,7 +55,11 @@ impl Placement {
 
     /// Returns the placed replicas of one service, ordered by index.
     pub fn service(&self, name: &str) -> impl Iterator<Item = (ReplicaIndex, &Assignment)> {
-        self.services.get(name).into_iter().flatten().map(|(index, assignment)| (*index, assignment))
+        self.services
+            .get(name)
+            .into_iter()
+            .flat_map(|indexes| indexes.iter())
+            .map(|(index, assignment)| (*index, assignment))
     }
 
     /// Returns the services with at least one placed replica.
@@ -68,9 +74,14 @@ impl Placement {
         })
     }
 
+    /// Returns true if `service` has not changed since one of the two placements was copied from the other.
+    pub fn shares_service(&self, other: &Self, service: &str) -> bool {
+        self.services.get(service).map(Arc::as_ptr) == other.services.get(service).map(Arc::as_ptr)
+    }
+
     /// Returns the number of placed replicas.
     pub fn len(&self) -> usize {
-        self.services.values().map(BTreeMap::len).sum()
+        self.services.values().map(|indexes| indexes.len()).sum()
     }
 
     /// True if no replica is placed.

@@ -25,12 +25,14 @@ mod service;
 mod spread_max;
 mod taint;
 mod tie;
+mod traffic;
 
 use crate::engine::{Group, LabelId, NodeId, Side, State, World};
 pub(crate) use evenness::step_of;
 pub(crate) use layout::Fill;
 pub(crate) use service::ServiceRules;
 pub(crate) use tie::Tie;
+pub(crate) use traffic::Traffic;
 
 /// One point in the engine's units, billionths. Points are whole numbers, so that sums do not depend on their order.
 pub(crate) const POINT: i64 = 1_000_000_000;
@@ -271,6 +273,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
         soft.push(Box::new(prefer::Prefer::new(rule, label)));
     }
+    soft.extend(service.traffic.iter().cloned().map(|rule| Box::new(rule) as Box<dyn Soft>));
     soft.extend(reserve::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn Soft>));
     soft.extend(balance::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn Soft>));
     soft.extend(layout::Fill::new(group).map(|rule| Box::new(rule) as Box<dyn Soft>));

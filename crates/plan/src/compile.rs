@@ -6,7 +6,7 @@ use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, Servi
 
 use crate::{
     Endpoint, GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh,
-    PlannedReplica, PlannedUnit, SETTINGS_SCHEMA, SIZES_SCHEMA,
+    PlannedReplica, PlannedUnit, SETTINGS_SCHEMA, SIZES_SCHEMA, TRAFFIC_SCHEMA,
 };
 
 /// The inputs of node plans, besides the placement.
@@ -116,6 +116,9 @@ pub fn node_plan<'a>(
     }
     if plan.units.values().any(|planned| planned.unit.autosize.is_some()) {
         plan.schema = SIZES_SCHEMA;
+    }
+    if plan.mesh.iter().flat_map(|mesh| mesh.targets.values()).any(|target| target.prefers_own_node) {
+        plan.schema = TRAFFIC_SCHEMA;
     }
     plan
 }

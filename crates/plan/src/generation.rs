@@ -1,3 +1,6 @@
+use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+
 use icefield_spec::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,5 +23,30 @@ impl Generation {
     /// Creates generation `number` of a node from its plan.
     pub fn new(number: GenerationNumber, plan: NodePlan) -> Self {
         Self { number, hash: plan.hash(), plan }
+    }
+
+    /// The header of a request for a generation in which an agent names the units that it has.
+    pub const KNOWN_UNITS: &str = "icefield-known-units";
+
+    /// Returns the value of [`Self::KNOWN_UNITS`] for an agent with this generation: the short revisions of its first 200 units.
+    pub fn known_units(&self) -> String {
+        self.plan.units.keys().take(200).map(Revision::short).collect::<Vec<_>>().join(",")
+    }
+
+    /// Removes the units that `known` names; see [`Self::known_units`].
+    pub fn leave_out(&mut self, known: &str) {
+        let known: BTreeSet<&str> = known.split(',').collect();
+        self.plan.units.retain(|revision, _| !known.contains(revision.short().as_str()));
+    }
+
+    /// Takes the units that were left out from `before`. Returns `None` if the result is not the plan that the hash names.
+    pub fn completed(mut self, before: &Self) -> Option<Self> {
+        let sent = self.plan.units.len();
+        for planned in self.plan.replicas.values() {
+            if let Entry::Vacant(missing) = self.plan.units.entry(planned.revision) {
+                missing.insert(before.plan.units.get(&planned.revision)?.clone());
+            }
+        }
+        (self.plan.units.len() == sent || self.plan.hash() == self.hash).then_some(self)
     }
 }

@@ -38,8 +38,11 @@ pub const GATEWAYS_SCHEMA: u32 = 7;
 /// The schema version that added [`PlannedReplica::size`] and [`Unit::autosize`].
 pub const SIZES_SCHEMA: u32 = 8;
 
+/// The schema version that added [`icefield_spec::MeshTarget::prefers_own_node`].
+pub const TRAFFIC_SCHEMA: u32 = 9;
+
 /// The newest schema version. Each plan uses the lowest version that can express it, so that older agents can read it as long as possible.
-pub const NEWEST_PLAN_SCHEMA: u32 = 8;
+pub const NEWEST_PLAN_SCHEMA: u32 = 9;
 
 /// Everything one node must have. Equal plans have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ pub(crate) struct Balancer {
 /// The replicas of one service that have the same weight.
 #[derive(Default)]
 struct Group {
-    /// Those in the proxy's own zone.
+    /// Those in the proxy's own zone, or on its own node if that is preferred.
     near: Vec<Arc<Replica>>,
     far: Vec<Arc<Replica>>,
 }
@@ -56,6 +56,15 @@ impl Balancer {
         }
         let share = |weight, group: &Group| f32::from(weight) * group.replicas().count() as f32 / f32::max(total, 1.0);
         Self { groups: groups.into_iter().map(|(weight, group)| (share(weight, &group), Arc::new(group))).collect() }
+    }
+
+    /// Creates the balancer of one service in which the replicas at `node` take the place of the own zone, if there are any.
+    pub(crate) fn preferring(node: Option<IpAddr>, mut candidates: Vec<Candidate>) -> Self {
+        let is_there = |candidate: &Candidate| Some(candidate.replica.address.ip()) == node;
+        if candidates.iter().any(is_there) {
+            candidates.iter_mut().for_each(|candidate| candidate.is_near = is_there(candidate));
+        }
+        Self::of(candidates)
     }
 
     /// Joins the balancers of services, each with its weight.
@@ -232,6 +241,22 @@ mod tests {
         answer(10 * MS);
         near.eject(&"a test");
         assert_eq!(share(&balancer, &far, now), 100);
+    }
+
+    #[test]
+    fn requests_stay_on_a_preferred_node_until_it_is_busy() {
+        let (own, now) = (replica(1, false), Instant::now());
+        let other = Arc::new(Replica::new(([127, 0, 0, 2], 1).into(), None, false));
+        let preferring = |node| {
+            let all =
+                [&own, &other].map(|replica| Candidate { replica: Arc::clone(replica), weight: 1, is_near: true });
+            Balancer::preferring(node, all.into())
+        };
+        assert!((45..55).contains(&share(&preferring(None), &own, now)));
+        let balancer = preferring(Some(own.address.ip()));
+        assert_eq!(share(&balancer, &own, now), 100);
+        let _busy = [0; BUSY as usize].map(|_| Load::of(&own));
+        assert_eq!(share(&balancer, &own, now), 0);
     }
 
     #[test]

@@ -97,12 +97,17 @@ impl Directory {
         tunnel: Option<&ServiceName>,
         is_new: bool,
     ) -> Option<Arc<Replica>> {
-        let address = host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| look_up(host)))?;
+        let address = self.address_of(host)?;
         let known =
             |key: &Key| self.former.remove(key).unwrap_or_else(|| Replica::new(key.0, key.1.clone(), is_new).into());
         Some(Arc::clone(
             self.replicas.entry((SocketAddr::new(address, port), tunnel.cloned())).or_insert_with_key(known),
         ))
+    }
+
+    /// Returns the address of `host`; `None` if that name has none.
+    pub(crate) fn address_of(&mut self, host: &str) -> Option<IpAddr> {
+        host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| look_up(host)))
     }
 
     /// Looks up the host names again.

@@ -6,7 +6,7 @@ use icefield_api::StateVersion;
 use icefield_cluster::{Applied, State};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError as IoError};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, watch};
+use tokio::sync::{RwLock, watch};
 
 use super::folder_error::FolderError;
 use super::snapshot::{self, Position, SnapshotFile};
@@ -63,6 +63,8 @@ impl Machine {
     /// Entries with more bytes of commands than this are applied on another thread, so that they do not hold up other
     /// tasks.
     const LARGE: usize = 64 << 10;
+    /// The number of nodes above which that holds for all entries, because a short command can change the plan of every node.
+    const MANY_NODES: usize = 500;
 
     /// Loads the state from the snapshot in `file`, or starts with an empty one if there is none.
     pub(super) fn open(file: SnapshotFile) -> Result<Self, FolderError> {
@@ -97,15 +99,21 @@ impl RaftStateMachine<TypeConfig> for Machine {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let size: usize = entries.iter().map(size).sum();
-        let state = Arc::clone(&self.shared.state).write_owned().await;
         let position = self.position.clone();
-        let Outcome { position, version, applied } = if size > Self::LARGE {
-            let applied = blocking(move || apply(state, position, entries)).await;
-            applied.map_err(|error| IoError::write_state_machine(&error))?
+        let is_slow = size > Self::LARGE || self.shared.get().await.nodes.len() > Self::MANY_NODES;
+        let Outcome { position, version, applied } = if is_slow {
+            // Readers go on with the state as it was. Raft's own messages are among them, so they must not wait.
+            let mut state = self.shared.get().await;
+            let applied = blocking(move || (apply(&mut state, position, entries), state)).await;
+            let (outcome, state) = applied.map_err(|error| IoError::write_state_machine(&error))?;
+            let outcome = outcome.map_err(|error| *error)?;
+            let before = std::mem::replace(&mut *self.shared.state.write().await, state);
+            // Freeing it takes a while, too.
+            drop(blocking(move || drop(before)).await);
+            outcome
         } else {
-            apply(state, position, entries)
-        }
-        .map_err(|error| *error)?;
+            apply(&mut *self.shared.state.write().await, position, entries).map_err(|error| *error)?
+        };
         self.position = position;
         self.shared.publish(version);
         self.shared.bytes.send_modify(|bytes| *bytes += size as u64);
@@ -190,11 +198,7 @@ struct Outcome {
     applied: Vec<Vec<Applied>>,
 }
 
-fn apply(
-    mut state: OwnedRwLockWriteGuard<Arc<State>>,
-    mut position: Position,
-    entries: Vec<Entry>,
-) -> Result<Outcome, Box<StorageError>> {
+fn apply(state: &mut Arc<State>, mut position: Position, entries: Vec<Entry>) -> Result<Outcome, Box<StorageError>> {
     let mut results = Vec::with_capacity(entries.len());
     for entry in entries {
         let applied = match entry.payload {
@@ -208,7 +212,7 @@ fn apply(
                 // would differ from that of the other servers.
                 let unknown = |error| Box::new(IoError::apply(entry.log_id, &error).into());
                 let commands = batch.commands().map_err(unknown)?;
-                let state = Arc::make_mut(&mut state);
+                let state = Arc::make_mut(state);
                 let number = |command| {
                     position.commands += 1;
                     state.apply(StateVersion::new(position.commands), command)

@@ -105,6 +105,7 @@ impl Problem {
             .chain(service.min_domains.iter().map(|least| least.label))
             .chain(service.max_skew.iter().map(|skew| skew.label))
             .chain(service.even.iter().map(|even| even.label))
+            .chain(service.traffic.iter().map(|traffic| traffic.label))
             .chain(service.near.iter().chain(&service.apart).map(|link| link.label));
         for label in labels {
             below(label, self.labels.len(), "label", place)?;
@@ -121,6 +122,13 @@ impl Problem {
         service.even.iter().try_for_each(|even| not_negative(even.step, "step", place))?;
         for link in service.near.iter().chain(&service.apart) {
             below(link.service, self.services.len(), "service", place)?;
+        }
+        for traffic in &service.traffic {
+            below(traffic.service, self.services.len(), "service", place)?;
+            not_negative(traffic.own.min(traffic.theirs), "traffic", place)?;
+            if traffic.service as usize == index {
+                return refuse(format!("{} has traffic with itself; name another service", place()));
+            }
         }
         Ok(())
     }

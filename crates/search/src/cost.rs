@@ -3,6 +3,6 @@
 pub struct Cost {
     /// The sum of the importance of all unplaced replicas.
     pub unplaced: i64,
-    /// The sum of the costs of loads, balances, evenness, fill and moves, less the gains.
+    /// The sum of the costs of loads, balances, evenness, fill and moves, less the gains of preferences and of local traffic.
     pub amount: i64,
 }

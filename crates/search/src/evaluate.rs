@@ -18,7 +18,7 @@ pub fn evaluate(problem: &Problem, layout: &[Option<u32>]) -> Result<(Cost, Vec<
     view.check_services(&mut violations);
     let unplaced = (0..layout.len()).filter(|replica| layout[*replica].is_none());
     let unplaced = unplaced.map(|replica| view.kind(replica).importance).sum();
-    let amount = view.node_costs() - view.gains() + view.evenness() + view.move_costs();
+    let amount = view.node_costs() - view.gains() - view.local_traffic() + view.evenness() + view.move_costs();
     Ok((Cost { unplaced, amount }, violations))
 }
 

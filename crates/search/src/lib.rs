@@ -31,7 +31,7 @@ pub use improve::{Improved, improve};
 pub use invalid_problem::InvalidProblem;
 pub use problem::{
     Balance, Even, Gain, Kind, Label, Limit, Link, MinDomains, Moves, NO_DOMAIN, Node, Problem, Replica, Resource,
-    Service, Skew,
+    Service, Skew, Traffic,
 };
 pub use state::State;
 pub use violation::{Rule, Violation};

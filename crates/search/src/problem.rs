@@ -141,6 +141,22 @@ pub struct Service {
     /// Other services that must be apart: neither service may have a replica in a domain of the other. If it is the
     /// same service, each domain has at most one replica.
     pub apart: Vec<Link>,
+    /// The gains from sharing domains with other services.
+    pub traffic: Vec<Traffic>,
+}
+
+/// Traffic with another service. A domain with a replicas of this service and b of the other takes min(a × `own`,
+/// b × `theirs`) off the cost: the traffic that can stay in it.
+#[derive(Debug, Clone)]
+pub struct Traffic {
+    /// The other service, which must not be this one.
+    pub service: u32,
+    /// The label that divides the nodes into domains.
+    pub label: u32,
+    /// The part of the traffic's cost that falls on each replica of this service.
+    pub own: i64,
+    /// The part of the traffic's cost that falls on each replica of the other service.
+    pub theirs: i64,
 }
 
 /// A limit of `max` replicas of the service in each domain. None may be on a node without the label.

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 
 use crate::{
     Balance, BitSet, Even, Gain, Kind, Label, Limit, Link, MinDomains, Moves, NO_DOMAIN, Node, Problem, Replica,
-    Resource, Service, Skew,
+    Resource, Service, Skew, Traffic,
 };
 
 /// The random choices that a test case is made of. Each is below the bound that is asked for, and 0 when none is left.
@@ -76,7 +76,7 @@ pub(crate) fn problem(draw: &mut Draw) -> Problem {
         distance: draw.one_in(2).then(|| (0..count * count).map(|_| draw.number(5)).collect()),
     };
     let fill_scale = [0, 1000, 1][draw.below(3)];
-    let services = services.iter().map(|_| service(draw, services.len(), &labels)).collect();
+    let services = (0..services.len()).map(|own| service(draw, own, services.len(), &labels)).collect();
     Problem { resources, nodes, balances, labels, kinds, services, replicas, moves, fill_scale }
 }
 
@@ -108,10 +108,14 @@ fn kind(draw: &mut Draw, service: usize, resources: &[Resource], labels: &[Label
     }
 }
 
-fn service(draw: &mut Draw, services: usize, labels: &[Label]) -> Service {
+fn service(draw: &mut Draw, own: usize, services: usize, labels: &[Label]) -> Service {
     let label = |draw: &mut Draw| draw.below(labels.len()) as u32;
     let some = |draw: &mut Draw| 0..usize::from(draw.one_in(3));
     let link = |draw: &mut Draw| Link { service: draw.below(services) as u32, label: draw.below(labels.len()) as u32 };
+    let traffic = |draw: &mut Draw| {
+        let Link { service, label } = link(draw);
+        Traffic { service, label, own: draw.number(9), theirs: draw.number(9) }
+    };
     let skew = |draw: &mut Draw| {
         let label = draw.below(labels.len());
         let domains = (0..labels[label].domains).filter(|_| !draw.one_in(4)).collect();
@@ -124,5 +128,6 @@ fn service(draw: &mut Draw, services: usize, labels: &[Label]) -> Service {
         even: some(draw).map(|_| Even { label: label(draw), step: draw.number(5) }).collect(),
         near: some(draw).map(|_| link(draw)).collect(),
         apart: some(draw).map(|_| link(draw)).collect(),
+        traffic: some(draw).map(|_| traffic(draw)).filter(|traffic| traffic.service as usize != own).collect(),
     }
 }

@@ -11,6 +11,7 @@ mod swap;
 mod tallies;
 #[cfg(test)]
 mod tests;
+mod traffic;
 
 use std::sync::Arc;
 

@@ -97,7 +97,7 @@ impl Cataloguer {
 
     /// Waits until this server has heard of every node with replicas, or each has had time to send a heartbeat. A new
     /// leader assumes that replicas of nodes that it has not heard of serve, and clients would be sent that at once.
-    async fn hear(&self) {
+    pub(crate) async fn hear(&self) {
         let until = Instant::now() + self.config.heartbeat.duration() * 2;
         let mut observation_changes = self.leading.observation_changes();
         loop {

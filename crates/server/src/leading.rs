@@ -1,14 +1,14 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{Alive, EventKind, Heartbeat};
-use icefield_cluster::observe::{Observations, registration};
+use futures_util::{StreamExt, stream};
+use icefield_api::{EventKind, Heartbeat};
+use icefield_cluster::observe::Observations;
 use icefield_cluster::reconcile::{Config, Reconciler, every, lease, promise};
-use icefield_cluster::{Applied, Command};
+use icefield_cluster::{Applied, Command, State};
 use icefield_metrics::exposition::Histogram;
 use icefield_raft::{Group, Leader, ProposeError, blocking};
-use icefield_spec::{Millis, Name, Revision, ServiceName, Timestamp};
+use icefield_spec::{Millis, Name, Timestamp};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -41,6 +41,8 @@ pub struct Promise {
 impl Leading {
     /// The interval at which the leader checks if anything has become due by time alone.
     const TICK: Duration = Duration::from_millis(100);
+    /// The longest pause between two decisions.
+    const SLOWEST: Duration = Duration::from_secs(3);
     /// The interval at which the leader asks all servers for their condition.
     const SURVEY: Duration = Duration::from_secs(1);
 
@@ -55,48 +57,29 @@ impl Leading {
         self.decision_times.clone()
     }
 
+    /// Returns the settings, with the lease that `state` declares.
+    pub(crate) fn config(&self, state: &State) -> Config {
+        self.config.declared(state)
+    }
+
     /// Stores an agent's heartbeat, and registers its node if the node's facts have changed. Returns the result of the
-    /// registration, if there was one. A node whose facts change too often registers later, when its agent is asked for them again.
-    pub async fn heartbeat(&self, node: &Name, mut heartbeat: Heartbeat) -> Result<Option<Applied>, ProposeError> {
-        let now = self.clock.now();
+    /// registration, if there was one.
+    pub async fn heartbeat(&self, node: &Name, heartbeat: Heartbeat) -> Result<Option<Applied>, ProposeError> {
         let state = self.group.state().await;
-        let mut registration = registration(&state, node, &heartbeat, now);
-        state.complete_names(node, &mut heartbeat);
-        {
-            // The heartbeat is stored before the registration. Otherwise a node that returns would still count as long
-            // silent, and so be declared lost again.
-            let mut seen = self.seen.lock().await;
-            let seen = seen.as_mut().ok_or(ProposeError::NotLeader)?;
-            seen.heartbeat(node, heartbeat, now);
-            if registration.is_some() && !seen.may_register(node, now) {
-                registration = None;
-            }
-            self.publish(seen);
-        }
+        let registration = self.observe(|seen, now| seen.take_report(&state, node, heartbeat, now)).await?;
         match registration {
             Some(command) => self.group.propose(command).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// Returns true if another agent has taken the place of the one that was `started` then.
-    pub(crate) async fn is_replaced(&self, node: &Name, started: Timestamp) -> Result<bool, ProposeError> {
+    /// Calls `change` with the observations and the time.
+    pub async fn observe<T>(&self, change: impl FnOnce(&mut Observations, Timestamp) -> T) -> Result<T, ProposeError> {
         let mut seen = self.seen.lock().await;
         let seen = seen.as_mut().ok_or(ProposeError::NotLeader)?;
-        Ok(seen.is_replaced(node, started, self.clock.now()))
-    }
-
-    /// Notes that an agent's last full report is still true. Returns the revisions of the endpoints that the agent
-    /// knows, or `None` if its report is not known and must be sent again.
-    pub(crate) async fn alive(
-        &self,
-        node: &Name,
-        alive: &Alive,
-    ) -> Result<Option<BTreeMap<ServiceName, Option<Revision>>>, ProposeError> {
-        let mut seen = self.seen.lock().await;
-        let seen = seen.as_mut().ok_or(ProposeError::NotLeader)?;
-        let known = seen.alive(node, alive, self.clock.now());
-        Ok(seen.known_endpoints(node).filter(|_| known))
+        let result = change(seen, self.clock.now());
+        self.publish(seen);
+        Ok(result)
     }
 
     /// Returns what a node may rely on that has just sent a heartbeat.
@@ -112,6 +95,7 @@ impl Leading {
             confirmed.and_then(|confirmed| promise(&confirmed, seen, &self.config.declared(&confirmed), node, now));
         let config = self.config.declared(&state);
         let every = every(seen, &config);
+        let every = if has_singletons { every.min(config.every_with_singletons()) } else { every };
         let lease = lease(seen, &config, node.as_str(), now);
         Ok(Promise { every, lease, fence })
     }
@@ -131,7 +115,8 @@ impl Leading {
         self.observation_changes.subscribe()
     }
 
-    fn publish(&self, seen: &Observations) {
+    /// Notifies those who wait for changes of the observations.
+    pub(crate) fn publish(&self, seen: &Observations) {
         let index = seen.index();
         self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
     }
@@ -172,18 +157,35 @@ impl Leading {
         loop {
             changes.borrow_and_update();
             observation_changes.borrow_and_update();
-            let commands;
-            (reconciler, commands) = self.decide(reconciler).await;
+            let (commands, took);
+            (reconciler, commands, took) = self.decide(reconciler).await;
             // After a refusal, deciding again at once would give the same commands.
-            if !commands.is_empty() && self.carry_out(commands).await {
+            if !commands.is_empty() && self.carry_out(&mut reconciler, commands).await {
+                self.rest(took).await;
                 continue;
             }
+            // In a large fleet a decision takes long, so they are made less often.
+            self.rest(took * 2).await;
+            let idle = async {
+                ticks.tick().await;
+                self.rest((took * 20).min(Self::TICK * 10).saturating_sub(Self::TICK)).await;
+            };
             tokio::select! {
                 biased;
                 _ = changes.changed() => {}
                 _ = observation_changes.changed() => {}
-                _ = ticks.tick() => {}
+                () = idle => {}
             }
+        }
+    }
+
+    /// Waits for `time`, at most [`Self::SLOWEST`]. Heartbeats are taken meanwhile, so the time counts for the nodes' silence.
+    async fn rest(&self, time: Duration) {
+        let until = Instant::now() + time.min(Self::SLOWEST);
+        while until > Instant::now() + Duration::from_millis(2) {
+            tokio::time::sleep_until(until.min(Instant::now() + Self::TICK)).await;
+            // The loop ends by itself if this server no longer leads.
+            let _ = self.observe(Observations::listen).await;
         }
     }
 
@@ -200,8 +202,8 @@ impl Leading {
         }
     }
 
-    /// Returns the commands that are due now. Deciding may take a while, so it runs where it does not block other tasks.
-    async fn decide(&self, mut reconciler: Reconciler) -> (Reconciler, Vec<Command>) {
+    /// Returns the commands that are due now, and the time that deciding took. It runs where it does not block other tasks.
+    async fn decide(&self, mut reconciler: Reconciler) -> (Reconciler, Vec<Command>, Duration) {
         let state = self.group.state().await;
         let mut seen = self.hold().await;
         let config = self.config.declared(&state);
@@ -217,19 +219,23 @@ impl Leading {
                 if let Some(index) = index {
                     self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
                 }
-                (reconciler, commands)
+                (reconciler, commands, start.elapsed())
             }
             Err(error) => {
                 tracing::error!(%error, "deciding failed; this is a mistake in icefield");
-                (Reconciler::new(), Vec::new())
+                (Reconciler::new(), Vec::new(), Duration::ZERO)
             }
         }
     }
 
-    /// Proposes the commands in order. Returns true if all were applied.
-    async fn carry_out(&self, commands: Vec<Command>) -> bool {
-        for command in commands {
-            match self.group.propose(command).await {
+    /// Proposes the commands in order, without waiting for each. Returns true if all were applied.
+    async fn carry_out(&self, reconciler: &mut Reconciler, commands: Vec<Command>) -> bool {
+        let is_placement = matches!(commands.first(), Some(Command::Place { .. }));
+        let proposals = commands.into_iter().map(|command| self.group.propose(command));
+        let mut outcomes = stream::iter(proposals).buffered(256).enumerate();
+        while let Some((number, outcome)) = outcomes.next().await {
+            match outcome {
+                Ok(Applied::Done(version)) if is_placement && number == 0 => reconciler.placed(version),
                 Ok(Applied::Done(_) | Applied::Unchanged(_)) => {}
                 Ok(refused @ (Applied::Refused(_) | Applied::Outdated(_) | Applied::KeyReused)) => {
                     tracing::debug!(?refused, "a command was refused: the state has changed meanwhile");

@@ -13,18 +13,21 @@ use icefield_pki::ExpectedPeer;
 use icefield_raft::{Disk, FolderDisk, FolderError, Founders, Group, GroupConfig, GroupError, Member, Start, Timings};
 use icefield_worker::TemplateWorker;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::begin::Begin;
 use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
+use crate::crowd::CrowdRuntime;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
 use crate::leading::Leading;
 use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageKeeper;
+use crate::relay::Relay;
 use crate::roster::{self, PeerReports, Search, stay_known};
 use crate::security::{
     AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust,
@@ -125,6 +128,7 @@ pub struct Server {
     ending: watch::Sender<bool>,
     tasks: JoinSet<()>,
     admin_token: Option<PathBuf>,
+    _crowd: Option<CrowdRuntime>,
 }
 
 impl Server {
@@ -175,7 +179,9 @@ impl Server {
             Begin::Form(_) | Begin::Resume => Vec::new(),
         };
         let start = start(begin, &name, &api, &*disk, &http).await?;
-        let transport = Arc::new(HttpTransport::new(http.clone()));
+        // Raft has connections of its own, because those that requests have opened run on the crowd's threads.
+        let own = keyring.as_ref().map_or_else(|| http.clone(), |keyring| keyring.http(options, ExpectedPeer::Server));
+        let transport = Arc::new(HttpTransport::new(own));
         let group = GroupConfig { name, start, disk: Arc::clone(&disk), transport, timings };
         let group = Arc::new(Group::start(group).await?);
         let packages = PackageKeeper::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
@@ -193,6 +199,9 @@ impl Server {
             group: Arc::clone(&group),
             leading: leads,
             cataloguer: catalogs,
+            relay: Relay::default(),
+            unreachable_limits: RateLimits::new(http::UNREACHABLE_REPORTS).into(),
+            forward_turns: Semaphore::new(64),
             clock,
             timings,
             api,
@@ -217,6 +226,7 @@ impl Server {
             admission: Admission::new(),
             parse_memory: ParseMemory::new(),
             compute_limit: ComputeLimit::new(),
+            report_limit: ComputeLimit::new(),
             monitoring: Monitoring::new(&data, &extras.authorities),
             live: Default::default(),
             logins: Default::default(),
@@ -227,13 +237,16 @@ impl Server {
             ends,
         };
         let app = Arc::new(app);
-        tasks.spawn(http::serve(
-            listener,
-            keyring,
-            app.local.clone(),
-            http::router(Arc::clone(&app)),
-            ending.subscribe(),
-        ));
+        // A cluster without TLS is on one machine, and has no crowd.
+        let crowd = keyring
+            .is_some()
+            .then(CrowdRuntime::start)
+            .transpose()
+            .map_err(|source| StartError::Listen { address, source })?;
+        let handle = crowd.as_ref().map(|crowd| crowd.handle().clone());
+        Relay::start(&app, &mut tasks, &handle.clone().unwrap_or_else(Handle::current));
+        let served = (http::router(Arc::clone(&app)), handle);
+        tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, ending.subscribe()));
         tasks.spawn(async move { leading.run().await });
         tasks.spawn(async move { cataloguer.run().await });
         tasks.spawn(async move { packages.run().await });
@@ -274,7 +287,7 @@ impl Server {
                 tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
-        Ok(Self { address, group, disk, ending, tasks, admin_token })
+        Ok(Self { address, group, disk, ending, tasks, admin_token, _crowd: crowd })
     }
 
     /// Returns the path of the file with the first admin's token, if this start has created the cluster.

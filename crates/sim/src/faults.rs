@@ -138,7 +138,8 @@ async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
             hub.fault(kind, description);
             let links = links(&side, world.sites);
             links.iter().for_each(|(from, to)| hub.network.cut(*from, *to));
-            sleep(lasts).await;
+            let is_apart = |server: Site, agent: Site| side.contains(&server) != side.contains(&agent);
+            report_unreachable(world, lasts, is_apart).await;
             links.iter().for_each(|(from, to)| hub.network.mend(*from, *to));
         }
         Fault::OneWay(from, to) => {
@@ -164,7 +165,7 @@ async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
         Fault::PowerCut(agent) => {
             hub.fault(kind, description);
             world.agents[agent].set_off(true, hub.trace.elapsed());
-            sleep(lasts).await;
+            report_unreachable(world, lasts, |_, site| site == world.agents[agent].site).await;
             world.agents[agent].set_off(false, hub.trace.elapsed());
         }
         Fault::Upgrade(agent) => {
@@ -188,6 +189,25 @@ async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
             hub.network.set_conditions(NetworkConditions::NORMAL);
         }
     }
+}
+
+/// Waits for the time that a fault `lasts`. If that is long enough for a watcher and its witnesses, the leader learns that the agents
+/// which are apart from it are unreachable.
+async fn report_unreachable(world: &World, lasts: Duration, is_apart: impl Fn(Site, Site) -> bool) {
+    /// The time until handshakes have failed.
+    const FOUND: Duration = Duration::from_millis(400);
+    let end = tokio::time::Instant::now() + lasts;
+    if lasts > FOUND {
+        sleep(FOUND).await;
+        for server in world.hub.running() {
+            for agent in world.agents.iter().filter(|agent| is_apart(server.number, agent.site)) {
+                if server.leading.observe(|seen, now| seen.set_unreachable(&agent.node, now, now)).await.is_ok() {
+                    world.hub.fault("unreachable node", agent.node.to_string());
+                }
+            }
+        }
+    }
+    sleep_until(end).await;
 }
 
 /// Returns the links between the sites in `side` and all others, in both directions.

@@ -32,7 +32,7 @@ pub(crate) struct Server {
     pub(crate) group: Arc<Group>,
     pub(crate) disk: Arc<SimDisk>,
     pub(crate) clock: Clock,
-    leading: Arc<Leading>,
+    pub(crate) leading: Arc<Leading>,
     peer_reports: Arc<PeerReports>,
     setup: Setup,
     tasks: Mutex<JoinSet<()>>,

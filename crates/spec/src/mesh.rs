@@ -75,6 +75,9 @@ pub struct MeshTarget {
     pub ports: BTreeMap<Name, Option<u16>>,
     /// True if the proxy chooses a replica for each request. Otherwise callers choose one for each connection.
     pub is_balanced: bool,
+    /// True if the proxy prefers the replicas on its own node, because its traffic with a caller there is declared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefers_own_node: bool,
 }
 
 impl Mesh {
@@ -163,6 +166,7 @@ impl MeshTarget {
         Self {
             ports: unit.ports.iter().map(|(name, port)| (name.clone(), port.number())).collect(),
             is_balanced: is_stateless && unit.ports.keys().all(Mesh::is_http),
+            prefers_own_node: false,
         }
     }
 }

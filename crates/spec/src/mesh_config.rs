@@ -53,6 +53,9 @@ pub struct MeshAddresses {
     pub ports: BTreeMap<Name, u16>,
     /// See [`crate::MeshTarget::is_balanced`].
     pub is_balanced: bool,
+    /// See [`crate::MeshTarget::prefers_own_node`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefers_own_node: bool,
 }
 
 /// The state of the proxy, in a file of its working folder.

@@ -52,7 +52,13 @@ impl Spec {
                     name.clone_from(found);
                 }
             };
-            let Rules { keep_with, keep_from, .. } = rules;
+            let Rules { keep_with, keep_from, talks_to, .. } = rules;
+            for (mut other, traffic) in std::mem::take(talks_to) {
+                complete(&services, &mut other);
+                // Two names may stand for one service.
+                let known = talks_to.entry(other).or_default();
+                *known = traffic.max(*known);
+            }
             keep_with.iter_mut().chain(keep_from).for_each(|other| complete(&services, &mut other.service));
             for dependency in after {
                 match dependency {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Condition, ServiceName};
+use crate::{Bytes, Condition, ServiceName};
 
 /// The placement rules of a service: the nodes that its replicas may run on, and those that they should.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -24,6 +24,10 @@ pub struct Rules {
     /// Hard: no replica may be near a replica of any of these services. This applies in both directions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keep_from: Vec<Affinity>,
+    /// Soft: the bytes per second that all replicas together exchange with each of these services, in both directions.
+    /// Traffic between nodes is a cost, which draws both services to the same nodes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub talks_to: BTreeMap<ServiceName, Bytes>,
     /// The taints that do not keep the replicas away from a node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tolerate: Vec<String>,
@@ -37,6 +41,8 @@ pub struct Rules {
 impl Rules {
     /// The highest cost of moving a replica.
     pub const MAX_MOVE_COST: u32 = 10_000;
+    /// The most traffic per second with one service.
+    pub const MAX_TRAFFIC: Bytes = Bytes::new(100 << 30);
 }
 
 /// A soft rule: a node whose `label` has this `value` gains `weight` points.

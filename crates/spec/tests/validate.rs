@@ -250,3 +250,16 @@ fn the_host_key_of_git_is_given_to_nobody() {
     let login = json!({"issuer": "https://a.example", "client": "c", "secret": "icefield-git-host-key", "viewers": ["group:a"]});
     assert!(problems(&spec(json!({}), json!({"telemetry": {"login": login}}))).contains("belongs to the servers"));
 }
+
+#[test]
+fn traffic_is_bounded_and_with_another_service() {
+    let with = |traffic: Value| {
+        let web = service(json!({"rules": {"talks_to": traffic}}));
+        problems(&spec(json!({"web": web, "api": service(json!({}))}), json!({})))
+    };
+    assert_eq!(with(json!({"api": "100GiB"})), "");
+    assert!(with(json!({"api": "101GiB"})).contains("at most 100GiB per second"));
+    assert!(with(json!({"api": 0})).contains("more than 0"));
+    assert!(with(json!({"web": "1MiB"})).contains("is the service itself"));
+    assert!(with(json!({"gone": "1MiB"})).starts_with("services.web.talks_to"));
+}

@@ -1,12 +1,13 @@
 //! The tasks that communicate with the servers and with other nodes, and the values that the loop passes to them.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{IdentityFolder, Keeper, Keyring};
 use icefield_plan::GenerationNumber;
-use icefield_spec::Revision;
+use icefield_spec::{Revision, ServiceName};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -19,7 +20,7 @@ use crate::mesh::MeshKeeper;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::process::boot_id;
 use crate::secrets::SecretFetcher;
-use crate::servers::{GenerationFollower, Heartbeats, Report, Servers, keep_servers_current};
+use crate::servers::{GenerationFollower, Heartbeats, NodeWatcher, Report, Servers, keep_servers_current};
 use crate::time::{Alarm, Uptime};
 use crate::{session, usage, volumes};
 
@@ -46,6 +47,8 @@ pub(super) struct ServerLink {
     trust: watch::Sender<Option<TrustRevisions>>,
     /// The revision of the list of servers, as a server tells.
     server_list: watch::Sender<Option<Revision>>,
+    /// The services whose endpoints the replicas use.
+    used: watch::Sender<BTreeSet<ServiceName>>,
     /// Sends the last heartbeat.
     farewell: Heartbeats,
 }
@@ -53,6 +56,7 @@ pub(super) struct ServerLink {
 impl ServerLink {
     /// Publishes the state of the node to the servers.
     pub(super) fn publish(&self, report: Report) {
+        set(&self.used, report.endpoints.keys().cloned().collect());
         set(&self.report, report);
     }
 
@@ -111,7 +115,7 @@ impl AgentLoop {
         let security = self.config.security.clone();
         let configured = self.config.servers.clone();
         let urls = security.keyring().map_or_else(|| configured.clone(), |keyring| keyring.content().urls(&configured));
-        let servers = Servers::new(&urls, &security);
+        let servers = Servers::new(&urls, &security, &self.config.node);
         let exchange = self.exchange(&servers);
         let cache_address = cache.as_ref().and_then(|listener| listener.local_addr().ok());
         let contact = watch::Sender::new(Uptime::START);
@@ -123,6 +127,7 @@ impl AgentLoop {
             newest: watch::Sender::new(GenerationNumber::NONE),
             trust: watch::Sender::new(None),
             server_list: watch::Sender::new(None),
+            used: watch::Sender::default(),
             farewell: self.heartbeats(&servers, &contact, api, cache_address),
         };
         self.system.start(self.activation_input(), Some(Arc::clone(&exchange)), contact.subscribe(), &mut link.tasks);
@@ -132,6 +137,10 @@ impl AgentLoop {
             link.follow_trust(keyring, IdentityFolder::new(home.root()), configured, &servers);
         }
         let events = self.tasks.events();
+        let (node, address) = (self.config.node.clone(), self.config.address.clone());
+        link.tasks.spawn(
+            NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
+        );
         link.tasks.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
         link.tasks.spawn(self.generation_follower(&servers, &link).run(events.clone()));
         link.tasks.spawn(self.secret_fetcher(&servers).run(events.clone()));
@@ -147,7 +156,7 @@ impl AgentLoop {
             link.tasks.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
         }
         if let Some(discovery) = self.discovery.take() {
-            link.tasks.spawn(discovery.run(servers, self.mesh.published.subscribe()));
+            link.tasks.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
         }
         let sessions = session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone());
         let usage = usage::router(home.clone(), self.config.node.clone());
@@ -193,6 +202,7 @@ impl AgentLoop {
             started: self.started,
             boot: boot_id().ok().map(Line::from),
             contact: contact.clone(),
+            watched: watch::Sender::new(None),
         }
     }
 

@@ -25,6 +25,7 @@ pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
     let source = Arc::new((home.generations(), system));
     Router::new()
         .route("/healthz", get(async || "ok\n"))
+        .route("/v1/reach", get(try_handshake))
         .route("/v1/replicas/{service}/{index}/logs", get(logs))
         .route("/v1/volume-folders/{folder}", get(volume_size).delete(remove_folder))
         .route("/v1/volumes/{service}", delete(remove_job_volumes))
@@ -41,6 +42,24 @@ pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
         })
         .method_not_allowed_fallback(async || error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes"))
         .with_state(home)
+}
+
+/// The query of a request for a handshake.
+#[derive(serde::Deserialize)]
+struct Handshake {
+    /// The host and the port.
+    address: String,
+    /// The timeout in milliseconds.
+    wait: u64,
+}
+
+/// Tries a TCP handshake with another node, which its watcher has reported.
+async fn try_handshake(
+    axum::extract::Query(handshake): axum::extract::Query<Handshake>,
+) -> axum::Json<icefield_api::Reach> {
+    axum::Json(
+        icefield_client::reach(&handshake.address, std::time::Duration::from_millis(handshake.wait.min(2_000))).await,
+    )
 }
 
 /// Returns one of the last generations, with the store paths of its system.

@@ -44,7 +44,7 @@ impl Default for Timings {
             wait_for_newer: Duration::from_secs(10),
             kill_again: Duration::from_secs(5),
             heartbeat: Duration::from_millis(250),
-            wait: Duration::from_secs(30),
+            wait: Duration::from_secs(60),
             retry: Duration::from_millis(250),
         }
     }

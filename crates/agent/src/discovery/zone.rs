@@ -1,17 +1,19 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use icefield_api::{EndpointChanges, EndpointMark};
+use icefield_api::{EndpointChanges, EndpointMark, EndpointNews, EndpointWatch, Endpoints};
+use icefield_client::jitter;
 use icefield_dns::Zone;
 use icefield_plan::Endpoint;
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, Revision, ServiceName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::following::{AskedServices, EndpointAnswer, ask};
 use super::host_names::HostNames;
 use crate::Timings;
 use crate::data::Home;
@@ -19,7 +21,7 @@ use crate::data::record::{self, Durability};
 use crate::mesh::{MeshTargets, through_mesh};
 use crate::servers::{Servers, retry_pause};
 
-/// Follows the endpoints of all services, and updates the DNS zone with them.
+/// Follows the endpoints of services, and updates the DNS zone with them. In a large cluster it follows only those that are asked for.
 #[derive(Debug)]
 pub(crate) struct Discovery {
     home: Home,
@@ -29,6 +31,10 @@ pub(crate) struct Discovery {
     names: HostNames,
     /// The addresses that stand for services of the mesh.
     mesh: Arc<MeshTargets>,
+    /// The hashes of the known lists, and of the directory, as servers have sent them.
+    revisions: BTreeMap<ServiceName, Revision>,
+    directory: Option<Revision>,
+    asked: AskedServices,
 }
 
 /// The last known endpoints. They are also on disk, for an agent that starts while no server answers.
@@ -36,11 +42,14 @@ pub(crate) struct Discovery {
 struct KnownEndpoints {
     cluster: Option<Name>,
     services: BTreeMap<ServiceName, Vec<Endpoint>>,
+    /// The names of all services, if the cluster is so large that endpoints are only sent on demand.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    listed: BTreeSet<ServiceName>,
 }
 
 impl Discovery {
     /// The time that a server may wait for a change before it answers (long polling).
-    const WAIT: Duration = Duration::from_secs(20);
+    const WAIT: Duration = Duration::from_secs(60);
     /// The additional time for an answer. After that, another server is asked.
     const OVERDUE: Duration = Duration::from_secs(1);
     /// The minimum time between two writes to disk.
@@ -58,11 +67,25 @@ impl Discovery {
             zone.set_cluster(cluster);
         }
         let mut names = HostNames::default();
+        known.listed.iter().for_each(|service| zone.list(service));
         for (service, endpoints) in &known.services {
             zone.set(service, endpoints);
             names.replace(&[], endpoints);
         }
-        Self { home: home.clone(), timings, zone: Arc::new(RwLock::new(zone)), known, names, mesh: Arc::default() }
+        let mut asked = AskedServices::default();
+        asked.update(known.services.keys().cloned().collect(), Instant::now());
+        let zone = Arc::new(RwLock::new(zone));
+        Self {
+            home: home.clone(),
+            timings,
+            zone,
+            known,
+            names,
+            mesh: Arc::default(),
+            revisions: BTreeMap::new(),
+            directory: None,
+            asked,
+        }
     }
 
     /// Returns the DNS zone, which [`Discovery::run`] updates.
@@ -70,50 +93,159 @@ impl Discovery {
         Arc::clone(&self.zone)
     }
 
-    /// Follows the endpoints; never returns.
-    pub(crate) async fn run(mut self, servers: Servers, mut mesh: watch::Receiver<Arc<MeshTargets>>) {
+    /// Follows the endpoints; never returns. `used` are the services whose endpoints the replicas get in files.
+    pub(crate) async fn run(
+        mut self,
+        servers: Servers,
+        mut mesh: watch::Receiver<Arc<MeshTargets>>,
+        mut used: watch::Receiver<BTreeSet<ServiceName>>,
+    ) {
         mesh.mark_changed();
-        let mut mark = None;
-        let mut failures = 0;
-        let mut written = None::<Instant>;
-        let mut is_written = true;
+        let lacking = self.zone.read().unwrap_or_else(PoisonError::into_inner).lacking();
+        let (mut mark, mut failures) = (None, 0);
+        let (mut written, mut is_written) = (None::<Instant>, true);
         'request: loop {
             let sent = Instant::now();
-            let client = servers.client();
-            let wait = if is_written { Self::WAIT } else { Self::WRITE_APART };
-            let mut answer = pin!(timeout(wait + Self::OVERDUE, client.changed_endpoints(mark, wait)));
+            let wait = if is_written { jitter(Self::WAIT) } else { Self::WRITE_APART };
+            let watch = self.watch(&used.borrow_and_update(), wait);
+            let followed: BTreeSet<ServiceName> = watch.services.keys().cloned().collect();
+            let (known, longest) = (mark, wait + servers.paced(Self::OVERDUE));
+            let mut answer = pin!(async {
+                let client = servers.connected().await;
+                timeout(longest, ask(client, watch, known)).await
+            });
             let mut skipped = pin!(servers.silent_skipped());
             let answered = loop {
                 tokio::select! {
                     answered = &mut answer => break answered,
                     () = &mut skipped => continue 'request,
+                    () = lacking.notified() => if !self.wanted(&used.borrow()).is_subset(&followed) {
+                        // Queries for many names must not become as many requests.
+                        sleep((sent + Duration::from_millis(50)).saturating_duration_since(Instant::now())).await;
+                        continue 'request;
+                    },
+                    Ok(()) = used.changed(), if !self.known.listed.is_empty() => continue 'request,
                     Ok(()) = mesh.changed() => self.set_mesh(Arc::clone(&mesh.borrow())),
                     (name, addresses) = self.names.next() => self.set_addresses(&name, addresses),
                 }
             };
-            match answered {
-                Ok(Ok(changes)) => {
-                    failures = 0;
-                    let is_news = mark != Some(changes.mark);
-                    mark = Some(changes.mark);
-                    is_written &= !self.apply(changes);
-                    // A server that answers at once instead of waiting must not be flooded.
-                    if !is_news && sent.elapsed() < self.timings.retry {
-                        sleep(self.timings.retry).await;
+            servers.set_follows_endpoints(matches!(answered, Ok(Ok(EndpointAnswer::Differences(_)))));
+            let is_news = match answered {
+                Ok(Ok(EndpointAnswer::Differences(news))) => {
+                    if news.services.keys().any(|service| used.borrow().contains(service)) {
+                        servers.ask_leader();
                     }
+                    let is_news = news.names.is_some() || !news.services.is_empty();
+                    (mark, failures, is_written) = (None, 0, !self.apply_news(news) && is_written);
+                    is_news
+                }
+                Ok(Ok(EndpointAnswer::Lists(changes))) => {
+                    let is_news = mark.replace(changes.mark) != Some(changes.mark);
+                    (self.revisions, self.directory) = Default::default();
+                    (failures, is_written) = (0, !self.apply(changes) && is_written);
+                    is_news
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "cannot ask for the endpoints; the last known ones are used");
                     sleep(retry_pause(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
+                    true
                 }
-                Err(_) => servers.skip_silent(),
+                Err(_) => {
+                    servers.skip_silent();
+                    true
+                }
+            };
+            // A server that answers at once instead of waiting must not be flooded.
+            if !is_news && sent.elapsed() < self.timings.retry {
+                sleep(self.timings.retry).await;
             }
             if !is_written && written.is_none_or(|written| written.elapsed() >= Self::WRITE_APART) {
-                written = Some(Instant::now());
-                is_written = self.write();
+                (written, is_written) = (Some(Instant::now()), self.write());
             }
         }
+    }
+
+    /// Returns the services that programs on this node need.
+    fn wanted(&mut self, used: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
+        let asked = self.zone.read().unwrap_or_else(PoisonError::into_inner).take_asked();
+        &self.asked.update(asked, Instant::now()) | used
+    }
+
+    /// Returns the next request. In a large cluster, it first drops the endpoints that nobody has asked for lately.
+    fn watch(&mut self, used: &BTreeSet<ServiceName>, wait: Duration) -> EndpointWatch {
+        let wanted = self.wanted(used);
+        let is_unused = |service: &&ServiceName| self.known.listed.contains(*service) && !wanted.contains(*service);
+        for service in self.known.services.keys().filter(is_unused).cloned().collect::<Vec<_>>() {
+            self.set(&service, None);
+        }
+        let known = self.known.services.keys().cloned();
+        let services =
+            wanted.into_iter().chain(known).map(|service| (service.clone(), self.revisions.get(&service).copied()));
+        EndpointWatch { directory: self.directory, services: services.collect(), wait: wait.into() }
+    }
+
+    /// Applies differences. Returns true if they change anything.
+    fn apply_news(&mut self, news: EndpointNews) -> bool {
+        let mut changed = self.set_cluster(news.cluster);
+        self.directory = Some(news.directory);
+        if let Some(names) = news.names {
+            let listed = if news.on_demand { names.clone() } else { BTreeSet::new() };
+            let before = std::mem::replace(&mut self.known.listed, listed);
+            changed |= before != self.known.listed;
+            let all = before.iter().chain(&names).chain(self.known.services.keys());
+            let is_without =
+                |service: &&ServiceName| !names.contains(*service) || !self.known.services.contains_key(*service);
+            for service in all.filter(is_without).cloned().collect::<BTreeSet<_>>() {
+                changed |= self.set(&service, None);
+            }
+        }
+        for (service, difference) in news.services {
+            let known = self.revisions.remove(&service).zip(self.known.services.get(&service).cloned());
+            // Without its revision, the next request gets the whole list.
+            let Some(list) =
+                difference.apply(known.map(|(revision, endpoints)| Endpoints { revision, endpoints }).as_ref())
+            else {
+                continue;
+            };
+            changed |= self.set(&service, Some(list.endpoints));
+            self.revisions.insert(service, list.revision);
+        }
+        changed
+    }
+
+    fn set_cluster(&mut self, cluster: Option<Name>) -> bool {
+        let Some(cluster) = cluster.filter(|cluster| self.known.cluster.as_ref() != Some(cluster)) else {
+            return false;
+        };
+        self.zone.write().unwrap_or_else(PoisonError::into_inner).set_cluster(&cluster);
+        self.known.cluster = Some(cluster);
+        true
+    }
+
+    /// Sets the endpoints of a service, or forgets them. Returns true if that changes the known ones.
+    fn set(&mut self, service: &ServiceName, endpoints: Option<Vec<Endpoint>>) -> bool {
+        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
+        let before = match &endpoints {
+            Some(endpoints) if self.known.services.get(service) == Some(endpoints) => return false,
+            Some(endpoints) => {
+                self.announce(&mut zone, service, endpoints);
+                self.known.services.insert(service.clone(), endpoints.clone())
+            }
+            None => {
+                if self.known.listed.contains(service) {
+                    zone.list(service)
+                } else {
+                    zone.remove(service)
+                }
+                self.revisions.remove(service);
+                self.known.services.remove(service)
+            }
+        };
+        let unused =
+            self.names.replace(before.as_deref().unwrap_or_default(), endpoints.as_deref().unwrap_or_default());
+        unused.iter().for_each(|name| zone.set_host(name, Vec::new()));
+        before != endpoints
     }
 
     fn set_mesh(&mut self, mesh: Arc<MeshTargets>) {
@@ -140,34 +272,16 @@ impl Discovery {
         self.zone.write().unwrap_or_else(PoisonError::into_inner).set_host(name, addresses);
     }
 
-    /// Applies changes. Returns true if they change anything.
+    /// Applies whole lists. Returns true if they change anything.
     fn apply(&mut self, changes: EndpointChanges) -> bool {
         let EndpointChanges { cluster, whole, services, gone, mark: EndpointMark { .. }, schema: _ } = changes;
-        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
-        let mut changed = false;
-        if let Some(cluster) = cluster
-            && self.known.cluster.as_ref() != Some(&cluster)
-        {
-            zone.set_cluster(&cluster);
-            self.known.cluster = Some(cluster);
-            changed = true;
-        }
-        let is_gone = |service: &ServiceName| gone.contains(service) || (whole && !services.contains_key(service));
-        let left_over: Vec<ServiceName> =
-            self.known.services.keys().filter(|service| is_gone(service)).cloned().collect();
-        for service in left_over {
-            zone.remove(&service);
-            let before = self.known.services.remove(&service).unwrap_or_default();
-            self.names.replace(&before, &[]).iter().for_each(|name| zone.set_host(name, Vec::new()));
-            changed = true;
+        let mut changed = self.set_cluster(cluster);
+        let is_gone = |service: &&ServiceName| gone.contains(*service) || (whole && !services.contains_key(*service));
+        for service in self.known.services.keys().filter(is_gone).cloned().collect::<Vec<_>>() {
+            changed |= self.set(&service, None);
         }
         for (service, endpoints) in services {
-            if self.known.services.get(&service) != Some(&endpoints) {
-                self.announce(&mut zone, &service, &endpoints);
-                let before = self.known.services.insert(service, endpoints.clone()).unwrap_or_default();
-                self.names.replace(&before, &endpoints).iter().for_each(|name| zone.set_host(name, Vec::new()));
-                changed = true;
-            }
+            changed |= self.set(&service, Some(endpoints));
         }
         changed
     }
@@ -245,17 +359,26 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let home = Home::new(folder.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));
-        let (silent, talking) = (listen().await.unwrap(), listen().await.unwrap());
+        let (mut silent, mut talking) = (listen().await.unwrap(), listen().await.unwrap());
         let urls = [&silent, &talking].map(|listener| format!("http://{}", listener.local_addr().unwrap()));
-        let servers = Servers::new(&urls, &Security::Plain(LocalToken::generate().unwrap()));
-        let following = tokio::spawn(
-            Discovery::open(&home, Timings::default()).run(servers.clone(), watch::channel(Arc::default()).1),
-        );
+        let servers = Servers::new(&urls, &Security::Plain(LocalToken::generate().unwrap()), &"n1".parse().unwrap());
+        if servers.client().preferred() == 1 {
+            std::mem::swap(&mut silent, &mut talking);
+        }
+        servers.set_pace(Some(Duration::from_millis(500)));
+        let following = tokio::spawn(Discovery::open(&home, Timings::default()).run(
+            servers.clone(),
+            watch::channel(Arc::default()).1,
+            watch::channel(BTreeSet::new()).1,
+        ));
         let (_asked, _) = silent.accept().await.unwrap();
         servers.skip_silent();
         let (mut stream, _) = timeout(Duration::from_secs(5), talking.accept()).await.unwrap().unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
-        let body = serde_json::to_string(&changes(true, &[("web", 2)], &[])).unwrap();
+        let whole = |(service, list)| (service, icefield_api::EndpointDifference::between(None, &Endpoints::new(list)));
+        let services = changes(true, &[("web", 2)], &[]).services.into_iter().map(whole).collect();
+        let news = EndpointNews { cluster: None, on_demand: false, directory: Revision::of(&1), names: None, services };
+        let body = serde_json::to_string(&news).unwrap();
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(answer.as_bytes()).await.unwrap();
         let known = || record::read::<KnownEndpoints>(&home.services()).unwrap();

@@ -61,10 +61,9 @@ impl AddressBook {
                 (start..start + blocks).map(|at| (range.first.to_bits() + at % blocks * range.block + 1).into());
             let first = known(service).map(|known| known.first).or_else(|| free.find(|first| taken.insert(*first)))?;
             let ports = ports(target, first, is_redirected);
-            Some((
-                ServiceName::clone(service),
-                MeshAddresses { first, replicas: range.block - 3, ports, is_balanced: target.is_balanced },
-            ))
+            let MeshTarget { is_balanced, prefers_own_node, .. } = *target;
+            let addresses = MeshAddresses { first, replicas: range.block - 3, ports, is_balanced, prefers_own_node };
+            Some((ServiceName::clone(service), addresses))
         };
         Self { targets: wanted.iter().filter_map(addresses).collect(), is_redirected, is_published: self.is_published }
     }
@@ -110,7 +109,7 @@ mod tests {
     #[test]
     fn services_keep_their_addresses_and_share_none() {
         let ports = [("http", None), ("sql", Some(5_432))].map(|(name, number)| (Name::new(name).unwrap(), number));
-        let target = MeshTarget { ports: ports.into(), is_balanced: false };
+        let target = MeshTarget { ports: ports.into(), is_balanced: false, prefers_own_node: false };
         let wanted = |count| (0..count).map(|at| (format!("s{at}").parse().unwrap(), target.clone())).collect();
         let few = AddressBook::default().with(&wanted(10), true);
         let full = few.with(&wanted(4_100), true);

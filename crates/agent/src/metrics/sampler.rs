@@ -89,7 +89,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
         }
         sample.starts = meter.facts().starts.clone().into_iter().collect();
         sample.hardware = Some(super::hardware::read(std::path::Path::new("/sys")));
-        match servers.client().call(SendSample, [&meter.node], &sample).await {
+        match servers.connected().await.call(SendSample, [&meter.node], &sample).await {
             Ok(next) => {
                 meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
                 (order, sample) = (next, NodeSample { path: sample.path, ..NodeSample::default() });
@@ -97,7 +97,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             }
             Err(error) => {
                 tracing::debug!(%error, "a sample has not arrived");
-                pause = RETRY;
+                pause = icefield_client::jitter(servers.paced(RETRY));
             }
         }
     }

@@ -24,7 +24,8 @@ impl SecretFetcher {
             if self.missing.wait_for(|missing| !missing.is_empty()).await.is_err() {
                 return;
             }
-            match self.servers.client().node_secrets(&self.node).await {
+            let lacking: Vec<_> = self.missing.borrow().iter().copied().collect();
+            match self.servers.connected().await.some_node_secrets(&self.node, &lacking).await {
                 Ok(secrets) => {
                     let wanted = self.missing.borrow().clone();
                     let complete = wanted.iter().all(|number| secrets.values.contains_key(number));

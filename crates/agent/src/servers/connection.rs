@@ -1,7 +1,10 @@
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use icefield_client::Client;
+use icefield_spec::Name;
 use tokio::sync::watch;
 
 use super::Security;
@@ -13,27 +16,70 @@ use super::Security;
 /// with another server.
 #[derive(Debug, Clone)]
 pub(crate) struct Servers {
-    current: Arc<watch::Sender<CurrentClient>>,
-}
-
-/// The client in use.
-#[derive(Debug)]
-struct CurrentClient {
-    client: Client,
-    /// The index of the server that it began with. It keeps rising, and wraps around the list of servers.
-    first: usize,
+    current: watch::Sender<Client>,
+    /// A number that follows from the node's name, and chooses its server.
+    home: usize,
+    /// The time between heartbeats; `None` while they do not get through.
+    every: watch::Sender<Option<Duration>>,
+    /// Changed when the next heartbeat needs the leader's answer.
+    news: watch::Sender<()>,
+    /// True while the agent hears of changed endpoints without heartbeats.
+    follows_endpoints: Arc<AtomicBool>,
 }
 
 impl Servers {
-    /// Begins with the servers at these URLs.
-    pub(crate) fn new(urls: &[String], security: &Security) -> Self {
-        let client = Client::over(security.to_servers(), urls.iter().cloned());
-        Self { current: Arc::new(watch::Sender::new(CurrentClient { client, first: 0 })) }
+    /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a fleet spreads over all.
+    pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
+        let home = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
+        let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().beginning_with(home);
+        Self {
+            current: watch::Sender::new(client),
+            home,
+            every: watch::Sender::new(None),
+            news: watch::Sender::new(()),
+            follows_endpoints: Arc::default(),
+        }
+    }
+
+    /// Waits until heartbeats get through, and returns the client. So after an outage only heartbeats open connections, at their pace.
+    pub(crate) async fn connected(&self) -> Client {
+        // The sender is part of `self`, so this cannot fail.
+        let _ = self.every.subscribe().wait_for(Option::is_some).await;
+        self.client()
+    }
+
+    /// Notes the time between heartbeats, or with `None` that they do not get through.
+    pub(crate) fn set_pace(&self, every: Option<Duration>) {
+        self.every.send_if_modified(|before| std::mem::replace(before, every) != every);
+    }
+
+    /// Stretches a time that suits a small fleet as much as heartbeats are in this one.
+    pub(crate) fn paced(&self, time: Duration) -> Duration {
+        time.mul_f64((self.every.borrow().unwrap_or_default().as_secs_f64() * 2.0).clamp(1.0, 40.0))
+    }
+
+    /// Has a heartbeat sent at once, and answered by the leader.
+    pub(crate) fn ask_leader(&self) {
+        self.news.send_replace(());
+    }
+
+    /// Returns a receiver that is notified by [`Self::ask_leader`].
+    pub(super) fn news(&self) -> watch::Receiver<()> {
+        self.news.subscribe()
+    }
+
+    /// Notes if the agent hears of changed endpoints without heartbeats.
+    pub(crate) fn set_follows_endpoints(&self, follows: bool) {
+        self.follows_endpoints.store(follows, Ordering::Relaxed);
+    }
+
+    pub(super) fn follows_endpoints(&self) -> bool {
+        self.follows_endpoints.load(Ordering::Relaxed)
     }
 
     /// Returns the client in use. It begins with a server that answers, as far as is known.
     pub(crate) fn client(&self) -> Client {
-        self.current.borrow().client.clone()
+        self.current.borrow().clone()
     }
 
     /// Switches to the servers at these URLs.
@@ -42,15 +88,15 @@ impl Servers {
         if urls != *client.servers() {
             tracing::info!(servers = urls.join(" "), "the cluster has other servers now");
             client.set_servers(urls);
+            self.current.send_replace(client.beginning_with(self.home));
         }
     }
 
     /// Switches to a client that begins with the next server, because the current one is silent.
     pub(crate) fn skip_silent(&self) {
-        self.current.send_modify(|CurrentClient { client, first }| {
-            *first = first.wrapping_add(1);
-            // The client must be new: a client comes to prefer the leader, and an old one may prefer the silent server.
-            *client = client.clone().beginning_with(*first);
+        self.current.send_modify(|client| {
+            // Requests that are still under way must not lead the new client back to the silent server.
+            *client = client.clone().beginning_with(client.preferred() + 1);
         });
     }
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use icefield_plan::GenerationNumber;
+use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::Name;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -23,24 +23,40 @@ pub(crate) struct GenerationFollower {
 impl GenerationFollower {
     /// The time that a request may take while a newer generation is known to exist. Then it is repeated.
     const OVERDUE: Duration = Duration::from_millis(300);
+    /// The number of such repetitions after which the next server is asked, because this one has fallen behind.
+    const REPEATS: u32 = 5;
 
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let mut failures = 0;
+        let (mut failures, mut repeated) = (0, 0);
+        // The last generation that a server has sent. The next one comes without the units that this has.
+        let mut last: Option<Generation> = None;
         loop {
+            let client = self.servers.connected().await;
             let sent = Instant::now();
             let own = *self.own.borrow_and_update();
-            let client = self.servers.client();
+            let known = last.as_ref().map(Generation::known_units).unwrap_or_default();
             let answer = tokio::select! {
-                answer = client.traced_plan(&self.node, own, self.timings.wait) => answer,
-                () = overdue(&mut self.newest, own) => {
+                answer = client.traced_plan(&self.node, (own, known), self.timings.wait) => answer,
+                () = self.servers.silent_skipped() => continue,
+                () = overdue(&mut self.newest, own, self.servers.paced(Self::OVERDUE)) => {
                     // Either the server is silent, or its answer was just about to arrive.
                     tracing::debug!(%own, "there is a newer generation, but no server sends it");
+                    repeated += 1;
+                    if repeated % Self::REPEATS == 0 {
+                        self.servers.skip_silent();
+                    }
                     continue;
                 }
             };
             match answer {
-                Ok(Some(generation)) if generation.0.number != own => {
-                    failures = 0;
+                Ok(Some((generation, spans))) if generation.number != own => {
+                    (failures, repeated) = (0, 0);
+                    last = match last {
+                        Some(last) => generation.completed(&last),
+                        None => Some(generation),
+                    };
+                    // If the units do not give the plan, the next request asks for the whole of it.
+                    let Some(generation) = last.clone().map(|generation| (generation, spans)) else { continue };
                     if events.send(AgentEvent::GenerationOffered(Box::new(generation))).is_err() {
                         return;
                     }
@@ -83,10 +99,10 @@ async fn has_newer(newest: &mut watch::Receiver<GenerationNumber>, own: Generati
     newest.wait_for(|newest| *newest > own).await.is_ok()
 }
 
-/// Returns when a generation newer than `own` has been known for [`GenerationFollower::OVERDUE`].
-async fn overdue(newest: &mut watch::Receiver<GenerationNumber>, own: GenerationNumber) {
+/// Returns when a generation newer than `own` has been known for `time`.
+async fn overdue(newest: &mut watch::Receiver<GenerationNumber>, own: GenerationNumber, time: Duration) {
     if !has_newer(newest, own).await {
         std::future::pending::<()>().await;
     }
-    sleep(GenerationFollower::OVERDUE).await;
+    sleep(time).await;
 }

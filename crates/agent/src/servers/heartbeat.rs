@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use icefield_api::{
     AgentUrl, Alive, Capacity, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkTrouble, ReplicaReport,
-    SystemReport, VolumeCopy,
+    SystemReport, TrustRevisions, VolumeCopy, WatchedNode,
 };
-use icefield_client::ClientError;
+use icefield_client::{ClientError, Pace};
 use icefield_plan::{GenerationNumber, ReplicaId};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{mpsc, watch};
@@ -65,14 +65,13 @@ pub(crate) struct Heartbeats {
     pub(crate) boot: Option<Line>,
     /// The time at which the last answered heartbeat was sent.
     pub(crate) contact: watch::Sender<Uptime>,
+    /// The node that the servers want this one to watch.
+    pub(crate) watched: watch::Sender<Option<WatchedNode>>,
 }
 
 impl Heartbeats {
     /// The minimum time between two heartbeats, so that quick changes are sent together.
     const APART: Duration = Duration::from_millis(20);
-    /// The bounds of the time to wait for an answer. In between, it is a quarter of the lease, so that every server can be tried
-    /// before the lease expires.
-    const ANSWER: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(2));
     /// The time that the last heartbeat before the agent's end may take.
     const LAST_ANSWER: Duration = Duration::from_millis(500);
 
@@ -83,21 +82,21 @@ impl Heartbeats {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut every = self.timings.heartbeat;
-        let mut patience = Self::ANSWER.1;
-        let mut answered = true;
+        let (mut pace, mut answered) = (Pace::default(), true);
         // The number of the newest report, and whether a server has it already.
-        let mut number = 1;
-        let mut known = false;
-        let mut generation = None;
-        let mut announcements = None;
+        let (mut number, mut known) = (1, false);
+        let mut announced = None;
         let mut disk = DiskWatch::start(self.data.clone());
+        let mut news = self.servers.news();
         report.mark_unchanged();
         loop {
-            let sent = Instant::now();
-            let boot = Uptime::now();
+            let (sent, boot, patience) = (Instant::now(), Uptime::now(), pace.patience());
             if report.has_changed().unwrap_or(false) || disk.has_changed() {
                 (number, known) = (number + 1, false);
             }
+            let is_followed = self.servers.follows_endpoints() || report.borrow().endpoints.is_empty();
+            let quiet = !news.borrow_and_update().has_changed() && is_followed && answered;
+            let alive = known.then_some(Alive { started: self.started, number, quiet });
             let overdue = async {
                 // The answer nearly always comes in time. The alarm is then set for the next heartbeat already.
                 alarm.at(self.next_after(sent, every).min(sent + patience)).await;
@@ -105,47 +104,26 @@ impl Heartbeats {
             };
             let answer = tokio::select! {
                 biased;
-                answer = self.send(&mut report, &mut disk, number, known) => Some(answer),
-                () = overdue => None,
+                answer = self.send(&mut report, &mut disk, number, alive) => answer.map_err(Some),
+                () = overdue => Err(None),
             };
-            match answer {
-                Some(Ok(reply)) => {
-                    if !answered {
+            let next = match answer {
+                Ok(reply) => {
+                    if !std::mem::replace(&mut answered, true) {
                         tracing::info!("a server answers again");
                     }
-                    answered = true;
-                    self.contact.send_replace(boot);
-                    known = !reply.unknown;
-                    every = reply.every.duration().max(Self::APART);
-                    patience = (reply.lease.duration() / 4).clamp(Self::ANSWER.0, Self::ANSWER.1);
-                    // The agent's loop is woken for news only.
-                    let news = generation.replace(reply.generation) != Some(reply.generation);
-                    let announced = (reply.trust, reply.servers);
-                    let news = announcements.replace(announced) != Some(announced) || news;
-                    if news || reply.fence.is_some() || !reply.endpoints.is_empty() {
-                        let heartbeat = AnsweredHeartbeat { reply, sent: boot };
-                        if events.send(AgentEvent::HeartbeatAnswered(heartbeat)).is_err() {
-                            return;
-                        }
-                    }
-                    if !known {
-                        every = Self::APART;
-                    }
+                    (known, every) = (!reply.unknown, reply.every.duration().max(Self::APART));
+                    pace.answered(&reply);
+                    self.take(AnsweredHeartbeat { reply, sent: boot }, &mut announced, &events);
+                    if known { self.next_after(sent, every) } else { sent + Self::APART }
                 }
-                Some(Err(error)) => {
-                    if answered {
-                        tracing::warn!(%error, "the heartbeat was not taken; replicas go on as they are");
-                    }
-                    (answered, known) = (false, false);
+                Err(error) => {
+                    known &= error.as_ref().is_none_or(ClientError::is_passing);
+                    let is_busy = self.failed(error, std::mem::replace(&mut answered, false));
+                    let pause = pace.failed(is_busy);
+                    sent + if is_busy { pause } else { pause.min(every) }
                 }
-                None => {
-                    if answered {
-                        tracing::warn!("no answer to the heartbeat; replicas go on as they are");
-                    }
-                    (answered, known) = (false, false);
-                    self.servers.skip_silent();
-                }
-            }
+            };
             tokio::select! {
                 // While no server answers, changes do not cause extra heartbeats.
                 changed = report.changed(), if answered => {
@@ -155,9 +133,50 @@ impl Heartbeats {
                     report.mark_changed();
                     alarm.at(sent + Self::APART).await;
                 }
-                () = alarm.at(self.next_after(sent, every)) => {}
+                Ok(()) = news.changed(), if answered => {
+                    news.mark_changed();
+                    alarm.at(sent + Self::APART).await;
+                }
+                () = alarm.at(next) => {}
             }
         }
+    }
+
+    /// Passes on an answer. The agent's loop is woken only for what differs from `announced`, the content of the last one.
+    fn take(
+        &self,
+        heartbeat: AnsweredHeartbeat,
+        announced: &mut Option<(GenerationNumber, Option<TrustRevisions>, Option<Revision>)>,
+        events: &mpsc::UnboundedSender<AgentEvent>,
+    ) {
+        let reply = &heartbeat.reply;
+        self.contact.send_replace(heartbeat.sent);
+        self.servers.set_pace(Some(reply.every.duration()));
+        if *self.watched.borrow() != reply.watch {
+            self.watched.send_replace(reply.watch.clone());
+        }
+        let content = (reply.generation, reply.trust, reply.servers);
+        if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
+            // A loop that has ended also closes the report, which ends this task.
+            let _ = events.send(AgentEvent::HeartbeatAnswered(heartbeat));
+        }
+    }
+
+    /// Handles an error, or with `None` a timeout. Returns true if the servers may be overloaded.
+    fn failed(&self, error: Option<ClientError>, is_first: bool) -> bool {
+        match &error {
+            Some(error) if is_first => {
+                tracing::warn!(%error, "the heartbeat was not taken; replicas go on as they are")
+            }
+            None if is_first => tracing::warn!("no answer to the heartbeat; replicas go on as they are"),
+            _ => {}
+        }
+        // A server that refuses the heartbeat for good may still have a plan for the node.
+        self.servers.set_pace(error.as_ref().filter(|error| !error.is_passing()).map(|_| self.timings.heartbeat));
+        if error.is_none() {
+            self.servers.skip_silent();
+        }
+        error.is_none_or(|error| error.is_busy())
     }
 
     /// Returns the time of the heartbeat that follows one that was `sent` then.
@@ -165,17 +184,17 @@ impl Heartbeats {
         self.beginning + align_down(sent + every - self.beginning, every)
     }
 
-    /// Sends the full report. If a server already knows the report with this number, it only confirms that this is still true.
+    /// Sends the full report. If a server already knows the report with this number, it sends only `alive`.
     async fn send(
         &self,
         report: &mut watch::Receiver<Report>,
         disk: &mut DiskWatch,
         number: u64,
-        known: bool,
+        alive: Option<Alive>,
     ) -> Result<HeartbeatReply, ClientError> {
         let client = self.servers.client();
-        if known {
-            return client.alive(&self.node, &Alive { started: self.started, number }).await;
+        if let Some(alive) = alive {
+            return client.alive(&self.node, &alive).await;
         }
         let heartbeat = self.heartbeat(&report.borrow_and_update(), disk.full(), number);
         client.heartbeat(&self.node, &heartbeat).await

@@ -5,9 +5,11 @@ mod follow;
 mod heartbeat;
 mod security;
 mod server_list;
+mod watcher;
 
 pub(crate) use connection::{Servers, retry_pause};
 pub(crate) use follow::GenerationFollower;
 pub(crate) use heartbeat::{AnsweredHeartbeat, Heartbeats, Report};
 pub use security::Security;
 pub(crate) use server_list::keep_servers_current;
+pub(crate) use watcher::NodeWatcher;

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::Servers;
 
-/// The average time between two updates of the list.
+/// The average time between two updates of the list, in a small fleet.
 const INTERVAL: Duration = Duration::from_secs(600);
 /// The upper bound of the first random pause, which keeps agents that hear of a change together from asking together. It is short,
 /// because the next change may come soon.
@@ -34,7 +34,7 @@ pub(crate) async fn keep_servers_current(
                     Ok(()) => continue,
                     Err(_) => return,
                 },
-                () = tokio::time::sleep(INTERVAL.mul_f64(0.5 + part)) => {}
+                () = tokio::time::sleep(servers.paced(INTERVAL).mul_f64(0.5 + part)) => {}
             }
         } else {
             tokio::select! {
@@ -43,7 +43,7 @@ pub(crate) async fn keep_servers_current(
                     pause = FIRST_PAUSE;
                     continue;
                 }
-                () = tokio::time::sleep(pause.mul_f64(part)) => pause = (pause * 2).min(INTERVAL),
+                () = tokio::time::sleep(servers.paced(pause).mul_f64(part)) => pause = (pause * 2).min(INTERVAL),
             }
         }
         match keyring.survey(&configured).await {

@@ -120,6 +120,7 @@ fn reply((generation, _, endpoints, fence): &Shared, known: &EndpointRevisions, 
     let generation = generation.borrow().as_ref().map_or(GenerationNumber::NONE, |generation| generation.number);
     let (every, lease) = (Millis::new(100), Millis::new(1000));
     HeartbeatReply {
+        watch: None,
         generation,
         every,
         lease,

@@ -281,6 +281,11 @@ impl Fleet {
         Ok(())
     }
 
+    /// Stops the server or the agent of a machine for `time`.
+    pub(super) fn stall(&self, name: &str, time: Duration) -> Result<(), Failure> {
+        Ok(self.computers[name].program.as_ref().ok_or("nothing runs there")?.stall(time)?)
+    }
+
     /// Switches a machine off, as a power cut does.
     pub(super) fn switch_off(&mut self, name: &str) -> Result<(), Failure> {
         // A machine without power answers nothing. Without this, the kernel would still refuse connections to its

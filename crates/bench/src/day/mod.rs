@@ -8,6 +8,7 @@
 mod customer;
 mod declaration;
 mod disk;
+pub(crate) mod failover;
 mod fleet;
 mod interrupt;
 mod nodes;

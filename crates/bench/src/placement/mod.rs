@@ -9,6 +9,7 @@ mod run;
 mod shape;
 mod shape_figure;
 mod sizes;
+mod talk;
 mod timed_engine;
 
 use clap::Args;
@@ -19,6 +20,7 @@ use large::Large;
 use shape::Shape;
 use shape_figure::ShapeFigure;
 use sizes::Sizes;
+pub(crate) use talk::{TalkArguments, measure_talk};
 
 /// The workload to place.
 #[derive(Debug, Clone, Args)]

@@ -86,7 +86,7 @@ impl RolloutAgent {
             let sent = Instant::now();
             let (content, next) = self.machine().pass(sent);
             let reply = if reported.as_ref() == Some(&content) {
-                self.client.alive(&self.node, &Alive { started: Timestamp::from_millis(1), number }).await
+                self.client.alive(&self.node, &Alive::new(Timestamp::from_millis(1), number)).await
             } else {
                 number += 1;
                 self.client.heartbeat(&self.node, &self.heartbeat(number)).await

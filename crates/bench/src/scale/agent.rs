@@ -1,214 +1,337 @@
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use icefield_api::{
-    Alive, Capacity, Heartbeat, HeartbeatReply, NodeSample, ReplicaReport, ReplicaState, RoundTrips, SampleOrder,
+    AgentUrl, Alive, Capacity, EndpointWatch, Heartbeat, HeartbeatReply, NodeSample, RenewRequest, ReplicaReport,
+    ReplicaState, RoundTrips, SampleOrder, TypedOperation as _,
 };
+use icefield_client::{Pace, jitter};
+use icefield_pki::{Credential, ExpectedPeer, client_config};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
-use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
+use icefield_spec::{Bytes, Cpu, Host, Revision, Timestamp};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fleet::SimulatedFleet;
-use crate::connection::Connection;
+use super::fleet::{SimulatedFleet, lock};
+use super::line::{Line, address_of};
 use crate::random::Random;
 
-/// A simulated agent. It sends heartbeats as often as the servers ask for, waits for its next generation on a second
-/// connection, and reports each replica as healthy as soon as it knows of it. It starts no process.
+/// A simulated agent. On one connection it sends heartbeats at the real agent's pace, reports its certificate, waits for plans and
+/// for endpoints, and sends samples. One in ten follows the endpoints of one of twenty services. It reports each replica as healthy as soon as it knows of it,
+/// starts no process, and watches no other node.
 pub(super) struct Agent {
-    node: Name,
+    number: u32,
+    credential: Option<Credential>,
     fleet: Arc<SimulatedFleet>,
-    report: Mutex<Report>,
+    memory: Mutex<AgentMemory>,
     /// The number of the present report. It rises with each change.
     changed: watch::Sender<u64>,
 }
 
-/// The content of an agent's heartbeats.
+/// The knowledge that outlasts a connection.
 #[derive(Debug, Default)]
-struct Report {
+struct AgentMemory {
     generation: GenerationNumber,
+    known_units: String,
     /// The replicas, with the time since which each has been healthy.
     replicas: BTreeMap<ReplicaId, (Instant, Revision)>,
+    /// The number of the report that the leader has.
+    reported: Option<u64>,
+    is_served: bool,
+    has_shown_certificate: bool,
+    endpoints: EndpointWatch,
+    sample_due: Option<Instant>,
+    pace: Pace,
+}
+
+/// The parts of an answer about endpoints that the next request needs. Thousands of agents share a processor here, so they skip the rest.
+#[derive(serde::Deserialize)]
+struct NewsOutline {
+    on_demand: bool,
+    directory: Revision,
+    services: BTreeMap<icefield_spec::ServiceName, DifferenceOutline>,
+}
+
+#[derive(serde::Deserialize)]
+struct DifferenceOutline {
+    to: Revision,
+}
+
+/// The same for a generation.
+#[derive(serde::Deserialize)]
+struct GenerationOutline {
+    number: GenerationNumber,
+    plan: PlanOutline,
+}
+
+#[derive(serde::Deserialize)]
+struct PlanOutline {
+    #[serde(default)]
+    replicas: BTreeMap<ReplicaId, ReplicaOutline>,
+}
+
+#[derive(serde::Deserialize)]
+struct ReplicaOutline {
+    revision: Revision,
 }
 
 impl Agent {
-    /// The least time between two heartbeats. `RETRY` is the pause after a failure.
+    /// The least time between two heartbeats, the timeout for connecting, and the pause after another request has failed.
     const APART: Duration = Duration::from_millis(20);
-    const RETRY: Duration = Duration::from_millis(300);
-    /// The longest time that a request for the next generation waits, in milliseconds.
-    const WAIT: u64 = 30_000;
+    const CONNECT: Duration = Duration::from_secs(2);
+    const RETRY: Duration = Duration::from_secs(2);
     /// The value that the agent reports as the start of its process. Any constant works.
     const STARTED: Timestamp = Timestamp::from_millis(1);
 
-    pub(super) fn new(node: Name, fleet: Arc<SimulatedFleet>) -> Arc<Self> {
-        let report = Mutex::default();
-        let changed = watch::Sender::new(1);
-        Arc::new(Self { node, fleet, report, changed })
+    pub(super) fn new(number: u32, credential: Option<Credential>, fleet: Arc<SimulatedFleet>) -> Self {
+        Self { number, credential, fleet, memory: Mutex::default(), changed: watch::Sender::new(1) }
     }
 
     /// Runs until it is aborted.
-    pub(super) async fn run(self: Arc<Self>) {
-        tokio::join!(self.heartbeats(), self.follow());
-    }
-
-    fn report(&self) -> MutexGuard<'_, Report> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn heartbeats(&self) {
-        let mut changed = self.changed.subscribe();
-        let mut server = 0;
+    pub(super) async fn run(self) {
+        let (mut cut, mut server) = (self.fleet.cut.subscribe(), self.number as usize);
+        let mut lines: Vec<Option<Line>> = self.fleet.addresses.iter().map(|_| None).collect();
         loop {
-            if let Err(error) = self.beat(&mut changed, server).await {
-                self.fleet.failed(&format!("heartbeat of {}: {error}", self.node));
-            }
-            server += 1;
-            sleep(Self::RETRY).await;
-        }
-    }
-
-    /// Sends heartbeats over one connection until one fails.
-    async fn beat(&self, changed: &mut watch::Receiver<u64>, server: usize) -> io::Result<()> {
-        let mut connection = Connection::open(self.fleet.server(server)).await?;
-        let alive_path = format!("/v1/nodes/{}/alive", self.node);
-        let full_path = format!("/v1/nodes/{}/heartbeat", self.node);
-        let (mut known, mut sample_due) = (None, Instant::now());
-        loop {
-            let number = *changed.borrow_and_update();
-            let (path, body) = if known == Some(number) {
-                (&alive_path, serde_json::to_vec(&Alive { started: Self::STARTED, number })?)
-            } else {
-                (&full_path, serde_json::to_vec(&self.heartbeat(number))?)
-            };
-            let sent = Instant::now();
-            let answer = connection.ask("POST", path, "", &body).await?;
-            if answer.status != 200 {
-                return Err(io::Error::other(String::from_utf8_lossy(answer.body).into_owned()));
-            }
-            let reply: HeartbeatReply = serde_json::from_slice(answer.body)?;
-            let first = known.is_none();
-            known = (!reply.unknown).then_some(number);
-            self.fleet.answered(sent.elapsed(), first);
-            if known.is_none() {
-                sleep(Self::APART).await;
-                continue;
-            }
-            if self.fleet.is_sampling() && sample_due <= sent {
-                sample_due = Instant::now() + self.sample(&mut connection).await?;
-            }
-            tokio::select! {
-                _ = changed.changed() => {
-                    changed.mark_changed();
-                    sleep_until(sent + Self::APART).await;
+            server %= lines.len();
+            let error = tokio::select! {
+                Err(error) = Box::pin(self.connection(server, &mut lines)) => error,
+                _ = cut.changed() => {
+                    lines.fill_with(|| None);
+                    self.set_served(false);
+                    continue;
                 }
-                () = sleep_until(sent + reply.every.duration()) => {}
+            };
+            self.fleet.failed(&format_args!("n-{}: {error}", self.number));
+            self.set_served(false);
+            // The real agent keeps the connection to a server that was only slow, too.
+            lines[server].take_if(|_| error.kind() != io::ErrorKind::TimedOut);
+            server += 1;
+            let pause = lock(&self.memory).pace.failed(error.kind() != io::ErrorKind::ConnectionRefused);
+            // After a timeout, a part of the pause is over.
+            sleep(if error.kind() == io::ErrorKind::TimedOut { pause.saturating_sub(Self::CONNECT) } else { pause })
+                .await;
+        }
+    }
+
+    fn set_served(&self, is_served: bool) {
+        let was_served = std::mem::replace(&mut lock(&self.memory).is_served, is_served);
+        let mut counts = self.fleet.counts();
+        counts.served = counts.served + usize::from(is_served) - usize::from(was_served);
+    }
+
+    async fn connection(&self, server: usize, lines: &mut [Option<Line>]) -> io::Result<Infallible> {
+        let (before, rest) = lines.split_at_mut(server);
+        let (own, after) = rest.split_first_mut().ok_or(io::ErrorKind::NotFound)?;
+        let line: &Line = match own {
+            Some(line) => line,
+            none => {
+                let tls = self
+                    .fleet
+                    .bundle
+                    .as_ref()
+                    .map(|bundle| client_config(bundle, self.credential.as_ref(), ExpectedPeer::Server));
+                // Real agents have a processor each. Here thousands of handshakes would wait for one, and time out together.
+                let _turn = self.fleet.dialling.acquire().await;
+                let open = Line::open(&self.fleet.addresses[server], self.number, tls.map(Arc::new));
+                none.insert(timeout(Self::CONNECT, Box::pin(open)).await??)
+            }
+        };
+        let is_answered = watch::Sender::new(false);
+        let others = async {
+            let _ = is_answered.subscribe().wait_for(|is_answered| *is_answered).await;
+            before.iter_mut().chain(after).for_each(|idle| *idle = None);
+            tokio::try_join!(self.show_certificate(line), self.plans(line), self.endpoints(line), self.samples(line))
+        };
+        tokio::select! {
+            Err(error) = self.heartbeats(line, &is_answered) => Err(error),
+            Err(error) = others => Err(error),
+        }
+    }
+
+    /// Sends a request of this node. Returns `None` if the server refuses it.
+    async fn post<T: DeserializeOwned>(
+        &self,
+        line: &Line,
+        path: &str,
+        body: &impl Serialize,
+    ) -> io::Result<Option<(T, usize)>> {
+        let path = if path.starts_with('/') { path.into() } else { format!("/v1/nodes/n-{}/{path}", self.number) };
+        match Box::pin(line.ask(&path, None, Some(serde_json::to_vec(body)?))).await? {
+            (200, answer) => Ok(Some((serde_json::from_slice(&answer)?, answer.len()))),
+            (_, refusal) => {
+                self.fleet.failed(&format_args!("{path}: {}", String::from_utf8_lossy(&refusal)));
+                Ok(None)
             }
         }
     }
 
-    /// Sends random measurements. Returns the time until the next ones are due.
-    async fn sample(&self, connection: &mut Connection) -> io::Result<Duration> {
-        let mut random = Random::new(self.fleet.samples() as u64);
-        let mut share = || random.below(1_000) as f32 / 1e3;
-        let replicas: Vec<ReplicaId> = self.report().replicas.keys().cloned().collect();
-        let load = share();
-        let sample = NodeSample {
-            replicas: replicas
-                .into_iter()
-                .map(|replica| (replica, Some(load * share() * 2.0), (share() * 1e8) as u64))
-                .collect(),
-            disk: Some(share() / 2.0),
-            path: Some(RoundTrips { time: share() / 1e3, jitter: share() / 1e4 }),
-            ..NodeSample::default()
-        };
-        let path = format!("/v1/nodes/{}/sample", self.node);
-        let answer = connection.ask("POST", &path, "", &serde_json::to_vec(&sample)?).await?;
-        if answer.status != 200 {
-            return Err(io::Error::other(String::from_utf8_lossy(answer.body).into_owned()));
+    async fn heartbeats(&self, line: &Line, is_answered: &watch::Sender<bool>) -> io::Result<Infallible> {
+        let mut changed = self.changed.subscribe();
+        loop {
+            let (number, sent) = (*changed.borrow_and_update(), Instant::now());
+            let (is_known, quiet, patience) = {
+                let memory = lock(&self.memory);
+                (memory.reported == Some(number), memory.is_served, memory.pace.patience())
+            };
+            let send = async {
+                match is_known {
+                    true => self.post(line, "alive", &Alive { started: Self::STARTED, number, quiet }).await,
+                    false => self.post::<HeartbeatReply>(line, "heartbeat", &self.heartbeat(number)).await,
+                }
+            };
+            let Some((reply, _)) = timeout(patience, Box::pin(send)).await?? else {
+                self.set_served(false);
+                let pause = lock(&self.memory).pace.failed(true);
+                sleep_until(sent + pause).await;
+                continue;
+            };
+            {
+                let mut memory = lock(&self.memory);
+                memory.pace.answered(&reply);
+                memory.reported = (!reply.unknown).then_some(number);
+            }
+            self.fleet.counts().reports += usize::from(reply.unknown);
+            self.set_served(!reply.unknown);
+            is_answered.send_replace(true);
+            tokio::select! {
+                _ = changed.changed() => sleep_until(sent + Self::APART).await,
+                () = sleep_until(sent + if reply.unknown { Self::APART } else { reply.every.duration() }) => {}
+            }
         }
-        self.fleet.sampled();
-        Ok(serde_json::from_slice::<SampleOrder>(answer.body)?.next.duration())
+    }
+
+    async fn show_certificate(&self, line: &Line) -> io::Result<()> {
+        let Some(bundle) = &self.fleet.bundle else { return Ok(()) };
+        let request = RenewRequest { bundle: bundle.revision(), request: None };
+        while !lock(&self.memory).has_shown_certificate {
+            match self
+                .post::<IgnoredAny>(line, icefield_api::operations::RenewCertificate::OPERATION.path, &request)
+                .await?
+            {
+                Some(_) => lock(&self.memory).has_shown_certificate = true,
+                None => sleep(jitter(Self::RETRY * 4)).await,
+            }
+        }
+        Ok(())
+    }
+
+    async fn endpoints(&self, line: &Line) -> io::Result<()> {
+        let own = self.number.is_multiple_of(10).then(|| format!("s-{}", self.number / 10 % 20));
+        if let Some(own) = &own {
+            lock(&self.memory).endpoints.services.entry(own.parse().map_err(io::Error::other)?).or_default();
+        }
+        // Without TLS, one more request that waits would be one more connection.
+        while self.credential.is_some() {
+            let watch =
+                EndpointWatch { wait: jitter(Duration::from_secs(60)).into(), ..lock(&self.memory).endpoints.clone() };
+            let Some((news, bytes)) = self.post::<NewsOutline>(line, "/v1/endpoints/watch", &watch).await? else {
+                sleep(jitter(Self::RETRY)).await;
+                continue;
+            };
+            self.fleet.counts().bytes += bytes;
+            let known = &mut lock(&self.memory).endpoints;
+            known.directory = Some(news.directory);
+            known
+                .services
+                .extend(news.services.into_iter().map(|(service, difference)| (service, Some(difference.to))));
+            if news.on_demand {
+                known.services.retain(|service, _| Some(service.as_str()) == own.as_deref());
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends random measurements.
+    async fn samples(&self, line: &Line) -> io::Result<()> {
+        let _ = self.fleet.is_sampling.subscribe().wait_for(|is_sampling| *is_sampling).await;
+        let mut random = Random::new(self.number.into());
+        loop {
+            let due = *lock(&self.memory).sample_due.get_or_insert_with(|| Instant::now() + Self::RETRY);
+            sleep_until(due).await;
+            let mut share = || random.below(1_000) as f32 / 1e3;
+            let load = share();
+            let used = |replica: &ReplicaId| (replica.clone(), Some(load * share() * 2.0), (share() * 1e8) as u64);
+            let replicas = lock(&self.memory).replicas.keys().map(used).collect();
+            let path = Some(RoundTrips { time: share() / 1e3, jitter: share() / 1e4 });
+            let sample = Box::new(NodeSample { replicas, disk: Some(share() / 2.0), path, ..NodeSample::default() });
+            let order = self.post::<SampleOrder>(line, "sample", &sample).await?;
+            self.fleet.counts().samples += usize::from(order.is_some());
+            let pause = order.map_or_else(|| jitter(Self::RETRY * 30), |(order, _)| order.next.duration());
+            lock(&self.memory).sample_due = Some(Instant::now() + pause);
+        }
     }
 
     fn heartbeat(&self, number: u64) -> Heartbeat {
-        let report = self.report();
-        let replicas = report.replicas.iter().map(|(replica, (since, revision))| ReplicaReport {
+        let memory = lock(&self.memory);
+        let replicas = memory.replicas.iter().map(|(replica, (since, revision))| ReplicaReport {
             replica: replica.clone(),
             revision: *revision,
             restart: 0,
             state: ReplicaState::Healthy,
             pid: Some(1),
-            since: Millis::new(since.elapsed().as_millis() as u64),
+            since: since.elapsed().into(),
             restarts: 0,
             message: None,
             memory_kills: 0,
             exit: None,
         });
         let capacity = Capacity { cpu: Cpu::from_millis(16_000), memory: Bytes::new(64 << 30), ports: None };
+        let address = Host::from(std::net::IpAddr::from(address_of(self.number)));
         Heartbeat {
             number,
-            api: "http://127.0.0.1:1".parse().ok(),
+            api: Some(AgentUrl::new(self.credential.is_some(), address.clone(), 1)),
             drivers: vec!["exec".parse().expect("a name")],
-            generation: report.generation,
+            generation: memory.generation,
             replicas: replicas.collect(),
-            ..Heartbeat::new(Self::STARTED, "127.0.0.1".parse().expect("an address"), capacity)
+            ..Heartbeat::new(Self::STARTED, address, capacity)
         }
     }
 
-    async fn follow(&self) {
-        let mut server = 0;
+    /// Takes up one generation after the other.
+    async fn plans(&self, line: &Line) -> io::Result<()> {
         loop {
-            if let Err(error) = self.wait(server).await {
-                self.fleet.failed(&format!("plan of {}: {error}", self.node));
-            }
-            server += 1;
-            sleep(Self::RETRY).await;
-        }
-    }
-
-    /// Takes up one generation after the other over one connection, until a request fails.
-    async fn wait(&self, server: usize) -> io::Result<()> {
-        let mut connection = Connection::open(self.fleet.server(server)).await?;
-        loop {
-            let own = self.report().generation;
-            let path = format!("/v1/nodes/{}/plan?after={own}&wait={}", self.node, Self::WAIT);
-            let answer = connection.ask("GET", &path, "", b"").await?;
-            match answer.status {
-                200 => {
-                    let generation: Generation = serde_json::from_slice(answer.body)?;
-                    if generation.number != own {
-                        self.take(generation);
-                    }
+            let (own, known) = {
+                let memory = lock(&self.memory);
+                (memory.generation, memory.known_units.clone())
+            };
+            let path = format!("/v1/nodes/n-{}/plan?after={own}&wait=60000", self.number);
+            match Box::pin(line.ask(&path, Some((Generation::KNOWN_UNITS, &known)), None)).await? {
+                (200, body) => {
+                    self.fleet.counts().bytes += body.len();
+                    self.take(serde_json::from_slice(&body)?);
                 }
-                // The node has no generation yet.
-                404 => sleep(Self::RETRY).await,
-                _ => return Err(io::Error::other(String::from_utf8_lossy(answer.body).into_owned())),
+                (204, _) => {}
+                (_, refusal) => {
+                    self.fleet.failed(&format_args!("{path}: {}", String::from_utf8_lossy(&refusal)));
+                    sleep(jitter(Self::RETRY)).await;
+                }
             }
         }
     }
 
-    fn take(&self, generation: Generation) {
-        let now = Instant::now();
-        let (before, after) = {
-            let mut report = self.report();
-            let mut old = std::mem::take(&mut report.replicas);
-            let before = old.len();
-            report.generation = generation.number;
-            report.replicas = generation
-                .plan
-                .replicas
-                .iter()
-                .map(|(replica, planned)| {
-                    let same = old.remove(replica).filter(|(_, revision)| *revision == planned.revision);
-                    (replica.clone(), same.unwrap_or((now, planned.revision)))
-                })
-                .collect();
-            (before, report.replicas.len())
-        };
-        self.fleet.placed(before, after);
+    fn take(&self, generation: GenerationOutline) {
+        let (now, mut memory, mut counts) = (Instant::now(), lock(&self.memory), self.fleet.counts());
+        if generation.number <= memory.generation {
+            return;
+        }
+        let mut old = std::mem::take(&mut memory.replicas);
+        let replicas = &generation.plan.replicas;
+        counts.replicas = counts.replicas + replicas.len() - old.len();
+        let since = replicas.iter().map(|(replica, planned)| {
+            let same = old.remove(replica).filter(|(_, revision)| *revision == planned.revision);
+            (replica.clone(), same.unwrap_or((now, planned.revision)))
+        });
+        memory.replicas = since.collect();
+        memory.generation = generation.number;
+        let units: std::collections::BTreeSet<String> =
+            replicas.values().map(|planned| planned.revision.short()).collect();
+        memory.known_units = Vec::from_iter(units).join(",");
         self.changed.send_modify(|number| *number += 1);
     }
 }

@@ -1,127 +1,80 @@
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-/// The state that all simulated agents share: the servers' addresses, and counters.
+use icefield_pki::Bundle;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, watch};
+
+/// The state that the simulated agents of one process share.
 pub(super) struct SimulatedFleet {
     /// The addresses of the servers.
-    addresses: Vec<String>,
-    /// The index of the server that agents connect to first.
-    preferred: AtomicUsize,
-    placed: AtomicUsize,
-    registered: AtomicUsize,
-    heartbeats: Mutex<Heartbeats>,
+    pub(super) addresses: Vec<String>,
+    /// The trusted authorities; `None` without TLS.
+    pub(super) bundle: Option<Bundle>,
     /// True if the agents send samples for the history.
-    is_sampling: AtomicBool,
-    samples: AtomicUsize,
-    failures: AtomicU64,
-    /// The message of the first failure.
-    failure: Mutex<Option<String>>,
+    pub(super) is_sampling: watch::Sender<bool>,
+    /// Changed when all agents are to drop their connections.
+    pub(super) cut: watch::Sender<()>,
+    /// Limits the handshakes in progress.
+    pub(super) dialling: Semaphore,
+    counts: Mutex<FleetCounts>,
 }
 
-/// The heartbeats that were answered since the counters were last read.
-#[derive(Debug, Default)]
-pub(super) struct Heartbeats {
-    pub(super) answered: u64,
-    /// The time that each took, in microseconds.
-    micros: Vec<u32>,
+/// The counters of simulated agents.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct FleetCounts {
+    /// The agents whose report the leader has, and whose last heartbeat was answered.
+    pub(super) served: usize,
+    /// The replicas that the agents know of.
+    pub(super) replicas: usize,
+    /// The full reports that were sent again because a leader did not have them.
+    pub(super) reports: usize,
+    pub(super) samples: usize,
+    /// The bytes of plans and endpoints that they have received.
+    pub(super) bytes: usize,
+    /// The attempts that a server has refused or not answered, and the reason for the last.
+    pub(super) failures: u64,
+    pub(super) failure: Option<String>,
+}
+
+impl FleetCounts {
+    /// Adds the counters of another process.
+    pub(super) fn with(self, other: Self) -> Self {
+        Self {
+            served: self.served + other.served,
+            replicas: self.replicas + other.replicas,
+            reports: self.reports + other.reports,
+            samples: self.samples + other.samples,
+            bytes: self.bytes + other.bytes,
+            failures: self.failures + other.failures,
+            failure: self.failure.or(other.failure),
+        }
+    }
 }
 
 impl SimulatedFleet {
-    pub(super) fn new(addresses: Vec<String>) -> Self {
+    pub(super) fn new(addresses: Vec<String>, bundle: Option<Bundle>) -> Self {
+        let is_sampling = watch::Sender::new(bundle.is_some());
         Self {
             addresses,
-            preferred: AtomicUsize::default(),
-            placed: AtomicUsize::default(),
-            registered: AtomicUsize::default(),
-            heartbeats: Mutex::default(),
-            is_sampling: AtomicBool::default(),
-            samples: AtomicUsize::default(),
-            failures: AtomicU64::default(),
-            failure: Mutex::default(),
+            bundle,
+            is_sampling,
+            cut: watch::Sender::new(()),
+            dialling: Semaphore::new(48),
+            counts: Mutex::default(),
         }
     }
 
-    /// Returns the address of the server to use for an attempt. Each attempt uses the next server.
-    pub(super) fn server(&self, attempt: usize) -> String {
-        let at = self.preferred.load(Ordering::Relaxed) + attempt;
-        self.addresses[at % self.addresses.len()].clone()
+    pub(super) fn counts(&self) -> MutexGuard<'_, FleetCounts> {
+        lock(&self.counts)
     }
 
-    /// Lets agents connect to the leader first, as real agents do once an answer has named it.
-    pub(super) fn prefer(&self, leader: &str) {
-        if let Some(at) = self.addresses.iter().position(|address| address == leader) {
-            self.preferred.store(at, Ordering::Relaxed);
-        }
-    }
-
-    pub(super) fn answered(&self, took: Duration, is_first: bool) {
-        if is_first {
-            self.registered.fetch_add(1, Ordering::Relaxed);
-        }
-        let mut heartbeats = lock(&self.heartbeats);
-        heartbeats.answered += 1;
-        heartbeats.micros.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
-    }
-
-    pub(super) fn begin_sampling(&self) {
-        self.is_sampling.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn is_sampling(&self) -> bool {
-        self.is_sampling.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn sampled(&self) {
-        self.samples.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Returns the number of samples that the leader has accepted.
-    pub(super) fn samples(&self) -> usize {
-        self.samples.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn failed(&self, why: &str) {
-        self.failures.fetch_add(1, Ordering::Relaxed);
-        lock(&self.failure).get_or_insert_with(|| why.to_owned());
-    }
-
-    /// Records that an agent with `before` replicas now has `after`.
-    pub(super) fn placed(&self, before: usize, after: usize) {
-        self.placed.fetch_add(after, Ordering::Relaxed);
-        self.placed.fetch_sub(before, Ordering::Relaxed);
-    }
-
-    /// Returns the number of replicas that the agents know of.
-    pub(super) fn replicas(&self) -> usize {
-        self.placed.load(Ordering::Relaxed)
-    }
-
-    /// Returns the number of agents that have had an answer.
-    pub(super) fn agents(&self) -> usize {
-        self.registered.load(Ordering::Relaxed)
-    }
-
-    /// Returns the number of failed requests, and the reason for the first.
-    pub(super) fn failures(&self) -> (u64, Option<String>) {
-        (self.failures.load(Ordering::Relaxed), lock(&self.failure).clone())
-    }
-
-    /// Returns the heartbeats since the last call.
-    pub(super) fn take_heartbeats(&self) -> Heartbeats {
-        std::mem::take(&mut *lock(&self.heartbeats))
+    pub(super) fn failed(&self, why: &dyn std::fmt::Display) {
+        let mut counts = self.counts();
+        counts.failures += 1;
+        counts.failure = Some(why.to_string());
     }
 }
 
-impl Heartbeats {
-    /// Returns the 99th percentile of the response times, in milliseconds.
-    pub(super) fn p99_ms(&mut self) -> f64 {
-        self.micros.sort_unstable();
-        let rank = (self.micros.len() * 99).div_ceil(100).max(1);
-        self.micros.get(rank - 1).map_or(f64::NAN, |micros| f64::from(*micros) / 1e3)
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,35 +1,45 @@
-mod agent;
-mod fleet;
-pub(crate) mod observe;
+//! Three servers with a large fleet of simulated agents.
 
-use std::sync::Arc;
+mod agent;
+mod crowd;
+mod fleet;
+mod line;
+pub(crate) mod observe;
+mod servers;
+
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use icefield_api::{ApplyRequest, Status};
-use icefield_spec::{Name, Spec};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use icefield_api::operations::GetService;
+use icefield_api::{ApplyRequest, EventKind};
+use icefield_client::Client;
+use icefield_spec::Spec;
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use serde::Serialize;
 use serde_json::json;
-use tokio::task::JoinSet;
 
-use self::agent::Agent;
-use self::fleet::SimulatedFleet;
+use self::crowd::{AgentProcesses, CrowdOrder};
+use self::fleet::FleetCounts;
+use self::servers::SecureGroup;
 use crate::machine::Machine;
-use crate::server_group::{ServerGroup, resident_kib};
+use crate::server_group::resident_kib;
 use crate::{Common, Failure};
 
 /// The size of the fleet, and the length of the measurement.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct ScaleArguments {
     /// Number of agents
-    #[arg(long, default_value_t = 5_000)]
-    nodes: u32,
-    /// Number of replicas; each service has 500 of them
     #[arg(long, default_value_t = 50_000)]
+    nodes: u32,
+    /// Number of replicas; each service has 500 of them, or one for each node if those are fewer
+    #[arg(long, default_value_t = 1_000_000)]
     replicas: u32,
     /// Time to measure the servers once nothing changes any more, in seconds
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, default_value_t = 120)]
     seconds: u64,
+    /// Be one of the processes with the agents
+    #[arg(long, hide = true)]
+    as_agents: bool,
 }
 
 /// The figures of three servers with a large fleet.
@@ -39,161 +49,211 @@ pub(crate) struct Scale {
     measures: &'static str,
     agents: u32,
     replicas: u32,
-    /// The time until all agents were registered. Each registration is a write to the log.
-    registered_seconds: f64,
-    /// The time from the apply until the agents knew of all replicas, so until all were placed and committed.
-    placed_seconds: f64,
-    placements_per_second: f64,
-    goal_placements_per_second: f64,
-    /// The time from the apply until the status showed all replicas as healthy.
-    healthy_seconds: f64,
-    steady: SteadyLoad,
-    /// The number of failed requests of agents during the whole run.
-    failed_requests: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    first_failure: Option<String>,
-    pub(crate) met: bool,
+    /// The phases, in their order.
+    phases: Vec<Phase>,
+    rest: SteadyLoad,
+    /// The goals that were not reached.
+    missed: Vec<String>,
+    met: bool,
     machine: Machine,
 }
 
-/// The load of the servers while nothing changes.
+/// One step of the run.
+#[derive(Debug, Serialize)]
+struct Phase {
+    name: &'static str,
+    seconds: f64,
+    elections: u64,
+    nodes_lost: usize,
+    /// The attempts of agents that were refused or not answered, and repeated later.
+    repeated: u64,
+    /// The plans and endpoints that agents have received, in MiB.
+    received_mib: usize,
+    /// The processor time of each server, and then of each process of agents.
+    cpu_seconds: Vec<u64>,
+}
+
+/// The load of processes while nothing changes, the leader first.
 #[derive(Debug, Serialize)]
 struct SteadyLoad {
     seconds: f64,
-    heartbeats: u64,
-    heartbeats_per_second: f64,
-    heartbeat_p99_ms: f64,
-    /// The processor time of each server, in percent of one core.
+    /// The processor time of each, in percent of one core.
     cpu_percent: Vec<f64>,
-    goal_cpu_percent: f64,
-    /// The resident memory of each server.
-    resident_mib: Vec<f64>,
-    goal_resident_mib: f64,
+    resident_mib: Vec<u64>,
 }
 
-const PLACEMENTS_PER_SECOND: f64 = 20_000.0;
-const CPU_PERCENT: f64 = 25.0;
-const RESIDENT_MIB: f64 = 512.0;
-
+/// The goal for each phase, in seconds.
+const GOAL: f64 = 60.0;
 /// The longest time that any step may take.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The time between two looks at the progress.
-const LOOK: Duration = Duration::from_millis(5);
-
+const PATIENCE: Duration = Duration::from_secs(300);
 /// The pause between the last change and the measurement of the idle servers.
 const CALM: Duration = Duration::from_secs(5);
-
-/// The number of agents that start at a time. If too many connected at once, the kernel would drop connections.
-const TOGETHER: usize = 100;
-
 /// The length of a clock tick in milliseconds, the unit of processor times in `/proc`. It is 10 on all usual
 /// architectures of Linux.
 const TICK_MS: u64 = 10;
 
-pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Result<Scale, Failure> {
-    let ScaleArguments { nodes, replicas, seconds } = arguments;
-    let servers = ServerGroup::start(common).await?;
-    let began = Instant::now();
-    let RunningFleet { fleet, mut agents } = RunningFleet::register(&servers, nodes).await?;
-    let registered_seconds = began.elapsed().as_secs_f64();
+/// A run in progress.
+struct ScaleRun {
+    servers: SecureGroup,
+    crowd: AgentProcesses,
+    phases: Vec<Phase>,
+    /// The number of the last event that was read.
+    last_event: Option<u64>,
+}
 
-    let began = Instant::now();
-    servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, replicas)?)).await?;
-    until(&fleet, |fleet| fleet.replicas() == replicas as usize).await?;
-    let placed_seconds = began.elapsed().as_secs_f64();
-    until_healthy(&servers).await?;
-    let healthy_seconds = began.elapsed().as_secs_f64();
-
+/// Measures; `None` in a process of agents.
+pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Result<Option<Scale>, Failure> {
+    let ScaleArguments { nodes, replicas, seconds, as_agents } = arguments;
+    allow_connections()?;
+    if as_agents {
+        return crowd::serve().await.map(|()| None);
+    }
+    let servers = SecureGroup::start(common).await?;
+    let client = servers.client.clone().retry_for(PATIENCE);
+    let apply =
+        async |spec| client.apply(&ApplyRequest::whatever_is_there(spec)).await.map(drop).map_err(Failure::from);
+    apply(spec(nodes, 0)?).await?;
+    let crowd = AgentProcesses::join(&servers, nodes).await?;
+    let mut run = ScaleRun { servers, crowd, phases: Vec::new(), last_event: None };
+    let (all, placed) = (nodes as usize, replicas as usize);
+    let nothing = async || Ok(());
+    run.phase("register", CrowdOrder::Start, nothing(), |counts| counts.served == all).await?;
+    let declared = spec(nodes, replicas)?;
+    run.phase("place", CrowdOrder::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
+    run.phase("roll out", CrowdOrder::Count, until_healthy(&client, &declared), |_| true).await?;
     tokio::time::sleep(CALM).await;
-    let steady = steady(&servers, &fleet, Duration::from_secs(seconds)).await?;
-    agents.shutdown().await;
-    let (failed_requests, first_failure) = fleet.failures();
-    let placements_per_second = f64::from(replicas) / placed_seconds;
-    let met = placements_per_second >= PLACEMENTS_PER_SECOND
-        && failed_requests == 0
-        && steady.cpu_percent.iter().all(|percent| *percent <= CPU_PERCENT)
-        && steady.resident_mib.iter().all(|mib| *mib <= RESIDENT_MIB);
-    Ok(Scale {
+    let (mut pids, (leader, _)) = (run.servers.pids(), run.servers.leader().await?);
+    pids.swap(0, leader);
+    let rest = steady(&pids, Duration::from_secs(seconds)).await?;
+    progress(&rest);
+    run.phase("reconnect", CrowdOrder::Cut, nothing(), |counts| counts.served == all).await?;
+    let everywhere = apply(with_daemon(declared)?);
+    run.phase("touch every node", CrowdOrder::Count, everywhere, |counts| counts.replicas == placed + all).await?;
+    tokio::time::sleep(CALM).await;
+    let leader = run.servers.pids()[run.servers.leader().await?.0];
+    let heard = run.crowd.order(CrowdOrder::Count).await?.reports + all;
+    // A few agents send a new report just then, and are not asked for it.
+    let is_heard = |counts: &FleetCounts| counts.reports >= heard - all / 100 && counts.served == all;
+    run.phase("new leader", CrowdOrder::Count, stall(leader), is_heard).await?;
+    let missed = missed(&run.phases, &rest);
+    Ok(Some(Scale {
         name: "scale",
-        measures: "simulated agents with the real protocol, in one process, and three servers, all on this machine",
+        measures: "simulated agents with the real protocol over TLS, and three servers, all on this machine",
         agents: nodes,
         replicas,
-        registered_seconds,
-        placed_seconds,
-        placements_per_second,
-        goal_placements_per_second: PLACEMENTS_PER_SECOND,
-        healthy_seconds,
-        steady,
-        failed_requests,
-        first_failure,
-        met,
+        phases: run.phases,
+        rest,
+        met: missed.is_empty(),
+        missed,
         machine: Machine::this(),
-    })
+    }))
 }
 
-/// Simulated agents. They end when this value is dropped.
-struct RunningFleet {
-    fleet: Arc<SimulatedFleet>,
-    agents: JoinSet<()>,
-}
-
-impl RunningFleet {
-    /// Declares the nodes, starts their agents, and waits until all are registered.
-    async fn register(servers: &ServerGroup, nodes: u32) -> Result<Self, Failure> {
-        allow_connections()?;
-        servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, 0)?)).await?;
-        let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone()));
-        fleet.prefer(&servers.leader().await?);
-        let mut agents = JoinSet::new();
-        for number in 1..=nodes {
-            agents.spawn(Agent::new(Name::new(&format!("n-{number}"))?, Arc::clone(&fleet)).run());
-            if (number as usize).is_multiple_of(TOGETHER) {
-                until(&fleet, |fleet| fleet.agents() + TOGETHER >= number as usize).await?;
+impl ScaleRun {
+    /// Gives the agents `order`, awaits `work`, and waits until the agents' counters are as `is_done` wants them.
+    async fn phase(
+        &mut self,
+        name: &'static str,
+        order: CrowdOrder,
+        work: impl Future<Output = Result<(), Failure>>,
+        is_done: impl Fn(&FleetCounts) -> bool,
+    ) -> Result<(), Failure> {
+        let pids = [self.servers.pids(), self.crowd.pids()].concat();
+        let cpu = || pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<_>, _>>();
+        let (term, cpu_before, began) = (self.servers.leader().await?.1, cpu()?, Instant::now());
+        let before = self.crowd.order(order).await?;
+        work.await?;
+        let (mut nodes_lost, mut shown) = (0, Instant::now());
+        let after = loop {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            let counts = self.crowd.order(CrowdOrder::Count).await?;
+            if is_done(&counts) {
+                break counts;
+            } else if began.elapsed() > PATIENCE {
+                return Err(format!("{name} takes too long: {counts:?}").into());
+            } else if shown.elapsed() > CALM * 2 {
+                shown = Instant::now();
+                progress(&(name, counts));
             }
-        }
-        until(&fleet, |fleet| fleet.agents() >= nodes as usize).await?;
-        Ok(Self { fleet, agents })
+            nodes_lost += self.newly_lost().await.unwrap_or(0);
+        };
+        let seconds = began.elapsed().as_secs_f64();
+        let phase = Phase {
+            name,
+            seconds,
+            cpu_seconds: cpu()?.into_iter().zip(cpu_before).map(|(after, before)| (after - before).as_secs()).collect(),
+            elections: self.servers.leader().await?.1 - term,
+            nodes_lost: nodes_lost + self.newly_lost().await?,
+            repeated: after.failures - before.failures,
+            received_mib: (after.bytes - before.bytes) >> 20,
+        };
+        progress(&(&phase, after.failure));
+        self.phases.push(phase);
+        Ok(())
+    }
+
+    /// Counts the nodes that were lost since the last call, as far as the last thousand events tell.
+    async fn newly_lost(&mut self) -> Result<usize, Failure> {
+        let events = self.servers.client.events(self.last_event, Duration::ZERO).await?.events;
+        self.last_event = events.last().map(|event| event.number).or(self.last_event);
+        Ok(events.iter().filter(|event| event.kind == EventKind::Node && event.message.starts_with("lost")).count())
     }
 }
 
-/// Raises the limit of open files, because each agent has two connections.
+/// Shows a result at once, because the whole run takes minutes.
+fn progress(result: &impl Serialize) {
+    use std::io::Write as _;
+    let _ = writeln!(std::io::stderr(), "{}", json!(result));
+}
+
+fn missed(phases: &[Phase], rest: &SteadyLoad) -> Vec<String> {
+    let mut goals = BTreeMap::from([
+        ("the leader takes half a core".to_owned(), rest.cpu_percent[0] <= 50.0),
+        ("the leader takes 2 GiB".to_owned(), rest.resident_mib[0] <= 2_048),
+        ("followers take a quarter core".to_owned(), rest.cpu_percent[1..].iter().all(|percent| *percent <= 25.0)),
+    ]);
+    for Phase { name, seconds, elections, nodes_lost, .. } in phases {
+        goals.insert(format!("{name}: in {GOAL} s"), *seconds <= GOAL || *name == "roll out");
+        goals
+            .insert(format!("{name}: nothing is lost"), *nodes_lost == 0 && (*elections == 0 || *name == "new leader"));
+    }
+    goals.into_iter().filter(|(_, is_met)| !is_met).map(|(goal, _)| goal).collect()
+}
+
+/// Stops the leader until another one leads. It is not killed, because two servers may not open enough files for all agents.
+async fn stall(leader: u32) -> Result<(), Failure> {
+    let leader = Pid::from_raw(i32::try_from(leader)?).ok_or("the leader has no process")?;
+    kill_process(leader, Signal::STOP)?;
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    Ok(kill_process(leader, Signal::CONT)?)
+}
+
+/// Raises the limit of open files.
 fn allow_connections() -> Result<(), Failure> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     Ok(setrlimit(Resource::Nofile, files)?)
 }
 
-async fn steady(servers: &ServerGroup, fleet: &SimulatedFleet, length: Duration) -> Result<SteadyLoad, Failure> {
-    drop(fleet.take_heartbeats());
-    let pids = servers.pids();
+async fn steady(pids: &[u32], length: Duration) -> Result<SteadyLoad, Failure> {
     let before: Vec<Duration> = pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<_, _>>()?;
     let began = Instant::now();
     tokio::time::sleep(length).await;
     let seconds = began.elapsed().as_secs_f64();
-    let mut heartbeats = fleet.take_heartbeats();
-    let mut cpu_percent = Vec::new();
-    for (pid, before) in pids.iter().zip(before) {
-        cpu_percent.push((cpu_time(*pid)? - before).as_secs_f64() / seconds * 100.0);
-    }
-    let resident = pids.iter().map(|pid| Ok(resident_kib(*pid)? as f64 / 1024.0));
+    let percent = |(pid, before): (&u32, Duration)| Ok((cpu_time(*pid)? - before).as_secs_f64() / seconds * 100.0);
     Ok(SteadyLoad {
         seconds,
-        heartbeats: heartbeats.answered,
-        heartbeats_per_second: heartbeats.answered as f64 / seconds,
-        heartbeat_p99_ms: heartbeats.p99_ms(),
-        cpu_percent,
-        goal_cpu_percent: CPU_PERCENT,
-        resident_mib: resident.collect::<Result<_, Failure>>()?,
-        goal_resident_mib: RESIDENT_MIB,
+        cpu_percent: pids.iter().zip(before).map(percent).collect::<Result<_, Failure>>()?,
+        resident_mib: pids.iter().map(|pid| Ok(resident_kib(*pid)? >> 10)).collect::<Result<_, Failure>>()?,
     })
 }
 
 /// Returns a spec with one pool, and with services that have the usual kinds of rules.
 fn spec(nodes: u32, replicas: u32) -> Result<Spec, Failure> {
+    let size = nodes.clamp(1, 500);
     let service = |number: u32| {
         let service = json!({
-            "replicas": 500.min(replicas - number * 500),
+            "replicas": size.min(replicas - number * size),
             "unit": {
                 "run": { "kind": "exec", "command": ["sleep", "1000"] },
                 "cpu": "100m",
@@ -204,7 +264,7 @@ fn spec(nodes: u32, replicas: u32) -> Result<Spec, Failure> {
         });
         (format!("s-{number}"), service)
     };
-    let services: serde_json::Map<_, _> = (0..replicas.div_ceil(500)).map(service).collect();
+    let services: serde_json::Map<_, _> = (0..replicas.div_ceil(size)).map(service).collect();
     Ok(serde_json::from_value(json!({
         "schema": 1,
         "cluster": "scale",
@@ -213,33 +273,28 @@ fn spec(nodes: u32, replicas: u32) -> Result<Spec, Failure> {
     }))?)
 }
 
-async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&SimulatedFleet) -> bool) -> Result<(), Failure> {
-    let began = Instant::now();
-    while !is_so(fleet) {
-        if began.elapsed() > PATIENCE {
-            let agents = fleet.agents();
-            let replicas = fleet.replicas();
-            let failure = fleet.failures().1;
-            return Err(format!(
-                "after {} s {agents} agents are registered and {replicas} replicas placed; the first failure: {}",
-                PATIENCE.as_secs(),
-                failure.as_deref().unwrap_or("none")
-            )
-            .into());
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-    Ok(())
+fn with_daemon(mut spec: Spec) -> Result<Spec, Failure> {
+    let unit = json!({ "run": { "kind": "exec", "command": ["sleep", "2000"] }, "cpu": "100m", "memory": "128MiB" });
+    spec.services
+        .insert("everywhere".parse()?, serde_json::from_value(json!({ "daemon": true, "replicas": 0, "unit": unit }))?);
+    Ok(spec)
 }
 
-async fn until_healthy(servers: &ServerGroup) -> Result<(), Failure> {
+/// Waits until the rollouts of all services are over.
+async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
     let began = Instant::now();
-    let healthy = |status: &Status| status.services.iter().all(|service| service.healthy == service.desired);
-    while !healthy(&servers.client.status(None, Duration::ZERO).await?) {
-        if began.elapsed() > PATIENCE {
-            return Err("the replicas were not all reported as healthy in time".into());
+    for service in spec.services.keys() {
+        loop {
+            let status = client.call(GetService, [service], &()).await?.status;
+            if status.healthy == status.desired
+                && status.rollout.is_none_or(|rollout| rollout.state != icefield_api::RolloutState::Progressing)
+            {
+                break;
+            } else if began.elapsed() > PATIENCE {
+                return Err("the replicas were not all reported as healthy in time".into());
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        tokio::time::sleep(Duration::from_millis(500)).await;
     }
     Ok(())
 }

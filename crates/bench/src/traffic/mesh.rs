@@ -122,7 +122,8 @@ fn start(stand: &mut Stand) -> Result<[[u32; 2]; 2], Failure> {
         let sections = if host == CLIENT {
             local.users.insert(rustix::process::geteuid().as_raw());
             let ports = [(Name::new("http")?, TARGET.1)].into();
-            targets.insert("api".parse()?, MeshAddresses { first: TARGET.0, replicas: 1, ports, is_balanced: true });
+            let api = MeshAddresses { first: TARGET.0, replicas: 1, ports, is_balanced: true, prefers_own_node: false };
+            targets.insert("api".parse()?, api);
             format!("listen out\nbind :8000\nserver api {address}:8000 {tls}")
         } else {
             local.ports.insert(SERVICE_PORT, Name::new("http")?);

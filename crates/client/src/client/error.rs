@@ -28,7 +28,24 @@ pub enum ClientError {
     },
 }
 
+/// Returns true if a request has failed because nothing listens at the server's address, or there is no way to it.
+pub(super) fn is_absent(error: &reqwest::Error) -> bool {
+    use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
+    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    let mut kinds = causes.filter_map(|cause| Some(cause.downcast_ref::<std::io::Error>()?.kind()));
+    kinds.any(|kind| matches!(kind, ConnectionRefused | HostUnreachable | NetworkUnreachable))
+}
+
 impl ClientError {
+    /// Returns true if the cause may be that the servers have too much to do.
+    pub fn is_busy(&self) -> bool {
+        match self {
+            Self::Unreachable { source, .. } => !is_absent(source),
+            Self::Refused(body) => body.code == ErrorCode::Overloaded,
+            Self::Unwritable(_) | Self::Foreign { .. } => false,
+        }
+    }
+
     /// Returns true if the same request may succeed in a moment, because a server is restarting or a leader is being elected.
     pub fn is_passing(&self) -> bool {
         match self {

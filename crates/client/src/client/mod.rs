@@ -54,6 +54,8 @@ pub struct Client {
     learns: bool,
     /// The index of the server that answered last. The next request goes there first.
     preferred: Arc<AtomicUsize>,
+    /// True if the client keeps to its server, even if that is not the leader.
+    stays: bool,
     /// True if answers to reading requests may be out of date.
     stale: bool,
     /// The time for which a request is repeated while servers are reachable but none answers it.
@@ -94,6 +96,7 @@ impl Client {
             servers: Arc::new(servers.into()),
             learns: false,
             preferred: Arc::default(),
+            stays: false,
             stale: false,
             retry_for: Self::ANSWER,
             token_ends: None,
@@ -129,6 +132,11 @@ impl Client {
         Self { preferred: Arc::new(first.into()), ..self }
     }
 
+    /// Keeps to the server that answers, and does not move to the leader. So agents spread over all servers.
+    pub fn staying(self) -> Self {
+        Self { stays: true, ..self }
+    }
+
     /// Accepts answers to reading requests that a server gives from its own state. They may be out of date, but come
     /// even if most servers are down.
     pub fn stale(self, stale: bool) -> Self {
@@ -143,6 +151,11 @@ impl Client {
     /// Calls `on_expiry` once if the token expires soon, with the time of that.
     pub fn on_token_expiry(self, on_expiry: fn(Timestamp)) -> Self {
         Self { token_ends: Some(on_expiry), ..self }
+    }
+
+    /// Returns the index of the server that the next request goes to first.
+    pub fn preferred(&self) -> usize {
+        self.preferred.load(Ordering::Relaxed) % self.servers().len().max(1)
     }
 
     /// Returns the URLs of the servers.

@@ -37,6 +37,8 @@ pub(super) struct Request {
     key: Option<IdempotencyKey>,
     /// The span that the request is a part of.
     parent: Option<TraceParent>,
+    /// A further header.
+    header: Option<(&'static str, String)>,
     /// The timeout of each attempt.
     timeout: Option<Duration>,
     /// The rest of the last attempt's body, if that is a stream.
@@ -61,6 +63,7 @@ impl<O: TypedOperation<Request: Serialize>> Call<O> {
             key: operation.is_write.then(IdempotencyKey::fresh),
             timeout: Some(Client::ANSWER + operation.work),
             parent: None,
+            header: None,
             stream: None,
         };
         Ok(Self { request, operation: PhantomData })
@@ -96,6 +99,12 @@ impl<O> Call<O> {
     /// Sets the timeout of each attempt; `None` for no timeout.
     pub(super) fn timeout(mut self, timeout: Option<Duration>) -> Self {
         self.request.timeout = timeout;
+        self
+    }
+
+    /// Adds a header. Unlike a query parameter, it is ignored by servers that do not know it.
+    pub(super) fn header(mut self, name: &'static str, value: String) -> Self {
+        self.request.header = Some((name, value));
         self
     }
 
@@ -141,6 +150,9 @@ impl Request {
         }
         if let Some(parent) = self.parent {
             request = request.header(TraceParent::HEADER, parent.to_string());
+        }
+        if let Some((name, value)) = &self.header {
+            request = request.header(*name, value);
         }
         if let Some(token) = token {
             request = request.bearer_auth(token);

@@ -42,6 +42,18 @@ impl Client {
         self.call(GetNodeSecrets, [node], &()).await
     }
 
+    /// Does the same, but only for these versions.
+    pub async fn some_node_secrets(
+        &self,
+        node: &Name,
+        versions: &[icefield_spec::SecretVersion],
+    ) -> Result<NodeSecrets, ClientError> {
+        let only = versions.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        // A longer list might not fit into the head of a request.
+        let only = Some(only).filter(|only| only.len() < 4_000);
+        self.answer(self.prepare(GetNodeSecrets, [node], &())?.query_if("only", only)).await
+    }
+
     /// Registers the public key of a server.
     pub async fn server_key(&self, server: &str, request: &ServerKeyRequest) -> Result<Done, ClientError> {
         self.call(RegisterServerKey, [&server], request).await

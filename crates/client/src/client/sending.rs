@@ -144,7 +144,7 @@ impl Client {
                 Ok(response) if response.status().is_success() => {
                     let outdated = self.is_outdated(&response);
                     self.report_token_expiry(&response);
-                    let next = leader(&response, &servers).unwrap_or(at);
+                    let next = leader(&response, &servers).filter(|_| !self.stays).unwrap_or(at);
                     match read(response).await {
                         Ok(answer) => {
                             if outdated {
@@ -182,7 +182,9 @@ impl Client {
                         policy = RetryPolicy::After(None);
                     }
                     // A refusal is kept as the error: it may explain that the other servers are gone.
-                    if !matches!(last, Some(ClientError::Refused(_))) {
+                    // So is the failure of a server that is there.
+                    let says_less = super::error::is_absent(&source) && last.as_ref().is_some_and(ClientError::is_busy);
+                    if !says_less && !matches!(last, Some(ClientError::Refused(_))) {
                         last = Some(lost(source));
                     }
                 }

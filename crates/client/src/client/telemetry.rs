@@ -84,14 +84,16 @@ impl Client {
         self.answer(self.prepare(Apply, [], request)?.within(parent)).await
     }
 
-    /// Does the same as [`Self::node_plan`], and also returns the spans of the replicas.
+    /// Does the same as [`Self::node_plan`], and also returns the spans of the replicas. The generation lacks the units that `known`
+    /// names; see [`Generation::known_units`]. It is `None` if there is no other one than `after`.
     pub async fn traced_plan(
         &self,
         node: &Name,
-        after: GenerationNumber,
+        (after, known): (GenerationNumber, String),
         wait: Duration,
     ) -> Result<Option<TracedGeneration>, ClientError> {
-        let call = self.prepare(GetNodePlan, [node], &())?.wait(Some(after), wait);
+        let call =
+            self.prepare(GetNodePlan, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS, known);
         let read = |response: Response| async {
             let header = response.headers().get(TraceParent::OF_REPLICAS).and_then(|value| value.to_str().ok());
             let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));
@@ -99,10 +101,13 @@ impl Client {
             Ok((Self::whole(response).await?, spans))
         };
         let answered = self.repeat(&call.request, read).await.and_then(|((body, spans), server)| {
+            if body.is_empty() {
+                return Ok(None);
+            }
             let generation = serde_json::from_slice(&body)
                 .map_err(|error| ClientError::Foreign { server, reason: error.to_string() })?;
-            Ok((generation, spans))
+            Ok(Some((generation, spans)))
         });
-        absent_is_none(answered)
+        absent_is_none(answered).map(Option::flatten)
     }
 }

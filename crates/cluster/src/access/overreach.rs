@@ -51,16 +51,18 @@ fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<St
         if is_new_for_systemd(unit, before.map(|(_, unit)| unit)) {
             found.push(format!("{kind} {name} has NixOS modules (nixos), and systemd does as root what those say"));
         }
-        let others = newly_kept_away(rules, before.map(|(rules, _)| rules))
-            .filter_map(|other| after.services.get_key_value(other));
-        for (other, service) in others {
+        let before = before.map(|(rules, _)| rules);
+        let kept_away = newly_kept_away(rules, before).map(|other| (other, "keep away", "keep_from"));
+        let attracted = newly_attracted(rules, before).map(|other| (other, "attract", "talks_to"));
+        for (other, effect, rule) in kept_away.chain(attracted) {
+            let Some(service) = after.services.get(other) else { continue };
             let whose = match &service.namespace {
                 own if is_own(own) => continue,
                 Some(namespace) => format!("of namespace {namespace}"),
                 None => "which is of no namespace".into(),
             };
-            // `keep_from` works in both directions: the other service may not be placed beside this one either.
-            found.push(format!("{kind} {name} would keep away service {other}, {whose}, wherever it is (keep_from)"));
+            // Both rules work in both directions, so they also decide where the other service is placed.
+            found.push(format!("{kind} {name} would {effect} service {other}, {whose}, wherever it is ({rule})"));
         }
     }
     found
@@ -99,6 +101,12 @@ fn is_new_for_systemd(unit: &Unit, before: Option<&Unit>) -> bool {
 fn newly_kept_away<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
     let known = move |company| before.is_some_and(|before| before.keep_from.contains(company));
     rules.keep_from.iter().filter(move |company| !known(company)).map(|company| &company.service)
+}
+
+/// Returns the services with which `rules` declare more traffic (`talks_to`) than the same rules did before.
+fn newly_attracted<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
+    let known = move |other: &ServiceName| before.and_then(|before| before.talks_to.get(other));
+    rules.talks_to.iter().filter(move |(other, traffic)| Some(*traffic) > known(other)).map(|(other, _)| other)
 }
 
 /// Returns the names that `after` newly declares although a removed service or job of the same name is not gone yet.
@@ -149,6 +157,18 @@ mod tests {
         );
         let both = BTreeSet::from([name("shop"), name("bank")]);
         assert_eq!(overreach(&sample.state, &declared(&["vault"]), &both), [""; 0]);
+    }
+
+    #[test]
+    fn a_service_attracts_those_of_its_authors_namespaces_alone() {
+        let sample = Sample::with(&["n1"], &declared(&[]));
+        let mut spec = declared(&[]);
+        let traffic = ["api", "vault"].map(|other| (other.parse().unwrap(), icefield_spec::Bytes::new(1)));
+        spec.services.get_mut("web").unwrap().rules.talks_to = traffic.into();
+        assert_eq!(
+            overreach(&sample.state, &spec, &BTreeSet::from([name("shop")])),
+            ["service web would attract service vault, of namespace bank, wherever it is (talks_to)"]
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod any_heartbeat;
 mod budget;
+mod endpoint_changes;
 mod foreign_ports;
 mod health;
 mod log_sinks;
@@ -10,8 +11,10 @@ mod node_observation;
 mod observations;
 mod predecessors;
 mod reach;
+mod reachability;
 mod recent_gap;
 mod registration;
+mod returns;
 #[cfg(test)]
 pub(crate) mod sample;
 mod servers;
@@ -24,3 +27,4 @@ pub use observations::Observations;
 pub(crate) use observations::is_healthy;
 pub use reach::check_reach;
 pub use registration::{is_removed, registration};
+pub(crate) use returns::Returns;

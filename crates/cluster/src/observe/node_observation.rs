@@ -62,6 +62,8 @@ pub(crate) struct NodeObservation {
     pub(crate) replicas: BTreeMap<ReplicaId, ReplicaReport>,
     /// True if the node's facts differ from its record, and changed too often lately to be recorded at once.
     pub(super) unrecorded: bool,
+    /// The sessions of the servers that answer its heartbeats themselves, and vouch for it.
+    pub(super) vouched_by: Vec<u64>,
 }
 
 impl NodeObservation {
@@ -97,9 +99,11 @@ impl NodeObservation {
             endpoints: heartbeat.endpoints,
             replicas,
             unrecorded: false,
+            vouched_by: Vec::new(),
         };
         // A restarted agent was not late; it was not running.
         if let Some(before) = before.filter(|before| before.started == observed.started) {
+            observed.vouched_by.clone_from(&before.vouched_by);
             observed.recent_gap = before.recent_gap;
             observed.recent_gap.note(before.silence(at, deaf), at);
         }
@@ -126,6 +130,19 @@ impl NodeObservation {
     /// Returns for how long it has been silent at `now`, without the time in which this server was deaf.
     pub(super) fn silence(&self, now: Timestamp, deaf: Millis) -> Millis {
         (now - self.heard_at) - (deaf - self.deaf)
+    }
+
+    /// Returns the services whose replicas serve in one of the two observations and not in the other.
+    pub(super) fn services_that_differ<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a ServiceName> {
+        let only_in = |one: &'a Self, other: &'a Self| {
+            let serving = |report: &ReplicaReport| super::is_healthy(report).then_some(report.revision);
+            let differing = one
+                .replicas
+                .iter()
+                .filter(move |(id, report)| serving(report) != other.replicas.get(id).and_then(serving));
+            differing.map(|(id, _)| &id.service)
+        };
+        only_in(self, other).chain(only_in(other, self))
     }
 
     /// Returns true if the status would show both alike. Times are ignored, because they pass without a visible change.

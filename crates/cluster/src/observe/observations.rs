@@ -1,4 +1,5 @@
 mod silence;
+mod vouching;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,10 +8,13 @@ use icefield_api::{Alive, EventKind, Heartbeat, Line, ReplicaReport, ReplicaStat
 use icefield_placement::{Exclusion, ReplicaId, Unplaced};
 use icefield_spec::{Millis, Name, Timestamp};
 
+use self::vouching::Session;
 use super::budget::Budget;
+use super::endpoint_changes::ChangedServices;
 use super::health::Health;
 use super::log_sinks;
 use super::node_observation::NodeObservation;
+use super::reachability::Reachability;
 use super::recent_gap::RecentGap;
 use super::servers::ServerObservations;
 use super::transition::{EVENTS, describe};
@@ -35,6 +39,13 @@ pub struct Observations {
     pub(super) nodes: BTreeMap<Name, NodeObservation>,
     /// The usual gap between heartbeats in the fleet, as last computed by [`Self::measure_gaps`].
     usual: Millis,
+    /// The time between a node's heartbeats in this fleet.
+    pub(crate) pace: Millis,
+    /// The sessions of servers that vouch for nodes.
+    sessions: BTreeMap<u64, Session>,
+    pub(crate) reachability: Reachability,
+    pub(crate) changed: ChangedServices,
+    pub(crate) returns: super::Returns,
     health: Health,
     unplaced: BTreeMap<ReplicaId, Arc<Vec<Exclusion>>>,
     event_limits: BTreeMap<ReplicaId, RateLimit>,
@@ -69,6 +80,11 @@ impl Observations {
             index: now.millis(),
             nodes: BTreeMap::new(),
             usual: Millis::default(),
+            pace: Millis::default(),
+            sessions: BTreeMap::new(),
+            reachability: Reachability::default(),
+            changed: ChangedServices::default(),
+            returns: super::Returns::default(),
             health: Health::default(),
             unplaced: BTreeMap::new(),
             event_limits: BTreeMap::new(),
@@ -83,8 +99,9 @@ impl Observations {
 
     /// Returns the nodes that have just been silent three times as long as is usual in the fleet.
     pub fn late_nodes(&self, now: Timestamp) -> Vec<Name> {
-        let is_late =
-            |observed: &NodeObservation| self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual * 3;
+        let is_late = |observed: &NodeObservation| {
+            self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual.max(self.pace) * 3
+        };
         self.nodes.iter().filter(|(_, observed)| is_late(observed)).map(|(node, _)| node.clone()).collect()
     }
 
@@ -108,8 +125,10 @@ impl Observations {
     pub fn heartbeat(&mut self, node: &Name, heartbeat: Heartbeat, now: Timestamp) {
         /// The most changes of replicas that are examined. The node's budget would not allow events for more.
         const NOTES: usize = 200;
+        self.catch_up(node);
         let before = self.nodes.get(node);
         let observed = NodeObservation::new(heartbeat, now, self.deaf, before);
+        self.changed.note(node, before, &observed);
         let visible = !before.is_some_and(|before| before.looks_like(&observed));
         let drift = |observed: &NodeObservation| {
             observed.system.as_ref().map(|system| system.drift.clone()).unwrap_or_default()
@@ -173,6 +192,7 @@ impl Observations {
 
     /// Notes that an agent's last full report is still true. Returns false if that report is not known, or is to be sent again.
     pub fn alive(&mut self, node: &Name, alive: &Alive, now: Timestamp) -> bool {
+        self.catch_up(node);
         let known =
             |observed: &&mut NodeObservation| (observed.started, observed.number) == (alive.started, alive.number);
         let Some(observed) = self.nodes.get_mut(node).filter(known) else { return false };
@@ -302,118 +322,4 @@ pub(crate) fn is_healthy(report: &ReplicaReport) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::observe::sample::{heartbeat, report};
-    use crate::state::sample::{Sample, name, replica, spec, time};
-
-    #[test]
-    fn the_index_rises_with_what_is_seen_and_not_with_time() {
-        let mut seen = Observations::new(time(1_000));
-        let n1 = name("n1");
-        seen.heartbeat(&n1, heartbeat(vec![report("web/0", "a", ReplicaState::Starting, 0)]), time(1_001));
-        let first = seen.index();
-        assert!(first > 1_000);
-        seen.heartbeat(&n1, heartbeat(vec![report("web/0", "a", ReplicaState::Starting, 500)]), time(1_500));
-        assert_eq!(seen.index(), first);
-        seen.heartbeat(&n1, heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 0)]), time(1_500));
-        seen.heartbeat(&n1, heartbeat(vec![]), time(1_500));
-        assert_eq!(seen.index(), 1_501, "twice within one millisecond");
-    }
-
-    #[test]
-    fn nodes_are_paired_with_what_was_heard_of_them() {
-        let mut seen = Observations::new(time(0));
-        for (at, node) in ["a", "c", "d", "x"].iter().enumerate() {
-            seen.heartbeat(&name(node), heartbeat(vec![]), time(10 + at as u64));
-        }
-        let nodes = ["b", "c", "d", "e", "x", "y"].map(name);
-        let pairs = seen.with_observation(nodes.iter().map(|node| (node, ())));
-        let heard: Vec<_> = pairs
-            .map(|(node, (), observed)| (node.as_str(), observed.map(|observed| observed.heard_at.millis())))
-            .collect();
-        assert_eq!(heard, [("b", None), ("c", Some(11)), ("d", Some(12)), ("e", None), ("x", Some(13)), ("y", None)]);
-    }
-
-    #[test]
-    fn a_report_that_is_still_true_grows_older() {
-        let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
-        let alive = |number| Alive { started: time(1), number };
-        assert!(!seen.alive(&n1, &alive(1), time(900)), "there is none yet");
-        seen.heartbeat(&n1, heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 0)]), time(1_000));
-        let index = seen.index();
-        assert!(!seen.alive(&n1, &alive(2), time(1_100)));
-        assert!(seen.alive(&n1, &alive(1), time(1_500)));
-        assert_eq!((seen.silence("n1", time(1_600)).get(), seen.gap("n1", time(1_500)).get()), (100, 500));
-        assert_eq!(seen.index(), index);
-        let report = seen.report("n1", &replica("web/0")).unwrap();
-        assert_eq!(seen.age("n1", report, time(1_600)), Millis::new(600));
-    }
-
-    #[test]
-    fn an_agent_that_was_started_anew_was_not_late() {
-        let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
-        seen.heartbeat(&n1, heartbeat(vec![]), time(1_000));
-        seen.heartbeat(&n1, heartbeat(vec![]), time(2_500));
-        assert_eq!(seen.gap("n1", time(2_500)), Millis::new(1_500));
-        seen.heartbeat(&n1, Heartbeat { started: time(2), ..heartbeat(vec![]) }, time(9_000));
-        assert_eq!(seen.gap("n1", time(9_000)), Millis::new(0));
-    }
-
-    #[test]
-    fn the_age_of_a_report_grows_after_it_was_heard() {
-        let mut seen = Observations::new(time(0));
-        seen.heartbeat(&name("n1"), heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 400)]), time(1_000));
-        let report = seen.report("n1", &replica("web/0")).unwrap();
-        assert_eq!(seen.age("n1", report, time(1_250)), Millis::new(650));
-        assert_eq!(seen.age("n1", report, time(900)), Millis::new(400), "a clock that goes back does no harm");
-    }
-
-    #[test]
-    fn a_node_that_always_has_news_leaves_room_for_others() {
-        let mut seen = Observations::new(time(0));
-        let mut reported = 0;
-        // Twice a second, for a day.
-        for turn in 0..2 * 24 * 3_600 {
-            let drift = (0..3).map(|line| format!("{turn}/{line}").into()).collect();
-            seen.heartbeat(&name("bad"), Heartbeat { drift, ..heartbeat(vec![]) }, time(turn * 500));
-            reported += seen.take_notes(&State::default(), time(turn * 500)).map_or(0, |_| 1);
-        }
-        assert!((400..=600).contains(&reported), "{reported} events in a day");
-        for drift in [vec![], vec!["a unit was changed".into()]] {
-            seen.heartbeat(&name("good"), Heartbeat { drift, ..heartbeat(vec![]) }, time(9));
-        }
-        let Some(Command::Note { notes, .. }) = seen.take_notes(&State::default(), time(9)) else { panic!("no notes") };
-        assert_eq!(notes[0].2, "a unit was changed");
-    }
-
-    #[test]
-    fn a_node_whose_facts_change_all_the_time_is_asked_for_them_later() {
-        let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
-        let alive = Alive { started: time(1), number: 1 };
-        seen.heartbeat(&n1, heartbeat(vec![]), time(0));
-        while seen.may_record(&n1, time(0)) {
-            seen.record(&n1, time(0));
-        }
-        seen.defer_registration("n1");
-        assert!(seen.alive(&n1, &alive, time(1_000)), "it is well all the same");
-        assert!(!seen.alive(&n1, &alive, time(300_000)));
-        seen.heartbeat(&n1, heartbeat(vec![]), time(300_001));
-        assert!(seen.alive(&n1, &alive, time(300_002)));
-    }
-
-    #[test]
-    fn notes_are_taken_once_and_only_of_replicas_in_their_place() {
-        let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 2)]));
-        sample.place("web/0", "n1");
-        let mut seen = Observations::new(time(0));
-        for state in [ReplicaState::Healthy, ReplicaState::Failed] {
-            for node in ["n1", "n2"] {
-                seen.heartbeat(&name(node), heartbeat(vec![report("web/0", "a", state, 0)]), time(10));
-            }
-        }
-        let Some(Command::Note { notes, .. }) = seen.take_notes(&sample.state, time(11)) else { panic!("no notes") };
-        assert_eq!(notes, [(EventKind::Replica, "web/0".to_owned(), "failed on n1".to_owned())]);
-        assert_eq!(seen.take_notes(&sample.state, time(12)), None);
-    }
-}
+mod tests;

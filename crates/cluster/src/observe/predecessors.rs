@@ -60,9 +60,9 @@ impl Observations {
     /// Returns true if another agent has taken the place of the one that was `started` then; see `Predecessors`. Notes an event
     /// when this is found for the first time.
     pub fn is_replaced(&mut self, node: &Name, started: Timestamp, now: Timestamp) -> bool {
-        let deaf = self.deaf;
+        let silence = self.silence(node.as_str(), now);
         let Some(observed) = self.nodes.get_mut(node) else { return false };
-        if !observed.predecessors.include(started, observed, observed.silence(now, deaf)) {
+        if !observed.predecessors.include(started, observed, silence) {
             return false;
         }
         if !std::mem::replace(&mut observed.predecessors.reported, true) {

@@ -37,6 +37,23 @@ pub fn is_removed(state: &State, node: &Name, started: Timestamp) -> bool {
 }
 
 impl Observations {
+    /// Stores an agent's report, and returns the command that registers its node if the node's facts have changed. A node whose facts
+    /// change too often registers later, when its agent is asked for them again.
+    pub fn take_report(
+        &mut self,
+        state: &State,
+        node: &Name,
+        mut heartbeat: Heartbeat,
+        now: Timestamp,
+    ) -> Option<Command> {
+        let registration = registration(state, node, &heartbeat, now);
+        state.complete_names(node, &mut heartbeat);
+        // The heartbeat is stored before the registration. Otherwise a node that returns would still count as long silent, and so be
+        // declared lost again.
+        self.heartbeat(node, heartbeat, now);
+        registration.filter(|_| self.may_register(node, now))
+    }
+
     /// Returns true if a node may be registered again because its facts have changed, and counts that.
     /// Otherwise its agent is asked for the facts again later.
     pub fn may_register(&mut self, node: &Name, now: Timestamp) -> bool {

@@ -10,11 +10,12 @@ use crate::State;
 pub struct Config {
     /// The time from one heartbeat of an agent to the next, unless the fleet is too large for that.
     pub heartbeat: Millis,
-    /// The most heartbeats per second that the leader is to get. In a larger fleet, agents send them less often.
+    /// The most heartbeats per second that the servers are to get. In a larger fleet, agents send them less often.
     pub heartbeats_per_second: u32,
     /// The shortest lease of a node. A node counts as lost after it has been silent for its lease.
     pub lease: Millis,
-    /// The longest lease of a node, however late its heartbeats come.
+    /// The longest lease of a node, however late its heartbeats come. Only fleets with rare heartbeats have longer ones, and
+    /// never for singletons.
     pub longest_lease: Millis,
     /// The time that an agent has to come back after it ended for an upgrade.
     pub restart: Millis,
@@ -51,6 +52,8 @@ impl Default for Config {
 impl Config {
     /// The largest difference between the rates of two machines' clocks: one part in this many.
     const CLOCK_RATE: u64 = 50;
+    /// The longest time between heartbeats, however large the fleet is.
+    const RAREST: Millis = Millis::new(20_000);
 
     /// Returns these settings with the lease that the spec in force declares. The longest lease is then at least three
     /// times as long.
@@ -70,12 +73,22 @@ impl Config {
         former.map_or(self.longest_lease, |former| self.longest_lease_for(former.lease))
     }
 
-    /// Returns the time from one heartbeat to the next in a fleet of `nodes` nodes.
+    /// Returns the time from one heartbeat to the next in a fleet of `nodes` nodes. Fleets that are too large for the longest
+    /// lease send a sixth fewer than [`Self::heartbeats_per_second`], because their servers have more else to do.
     pub(crate) fn every(&self, nodes: usize) -> Millis {
         let paced = (nodes as u64).saturating_mul(1_000) / u64::from(self.heartbeats_per_second.max(1));
-        // One heartbeat may be lost and the next one late without the loss of the longest lease.
-        let longest = (self.longest_lease - self.stall) / 2;
-        Millis::new(paced).min(longest).max(self.heartbeat)
+        let paced = Millis::new(paced.min(Self::RAREST.get()));
+        if paced > self.every_with_singletons() {
+            (paced * 6 / 5).min(Self::RAREST).max(self.heartbeat)
+        } else {
+            paced.max(self.heartbeat)
+        }
+    }
+
+    /// Returns the longest time between the heartbeats of a node with singletons. One may be lost and the next one late within the
+    /// longest lease.
+    pub fn every_with_singletons(&self) -> Millis {
+        ((self.longest_lease - self.stall) / 2).max(self.heartbeat)
     }
 
     /// Returns the lease of a node. `every` is the time between its heartbeats, and `gap` the longest time between two
@@ -84,7 +97,7 @@ impl Config {
         let late = gap - every;
         let lease = every + self.stall + late;
         let shortest = self.lease.max(every * 2 + self.stall);
-        lease.max(shortest).min(self.longest_lease)
+        lease.min(self.longest_lease).max(shortest)
     }
 
     /// Returns the time after which a silent node with this lease gets no new replicas.
@@ -128,10 +141,11 @@ mod tests {
     fn a_large_fleet_reports_less_often_and_has_longer_leases() {
         let config = Config::default();
         let paces = [0, 1_500, 3_000, 6_000, usize::MAX].map(|nodes| config.every(nodes));
-        assert_eq!(paces.map(Millis::get), [500, 500, 1_000, 2_000, 2_500]);
+        assert_eq!([7_500, 10_000, 50_000].map(|nodes| config.every(nodes).get()), [2_500, 3_999, 19_999]);
+        assert_eq!(paces.map(Millis::get), [500, 500, 1_000, 2_000, 20_000]);
         assert_eq!(
             paces.map(|every| config.lease_for(every, Millis::new(0)).get()),
-            [2_000, 2_000, 3_000, 5_000, 6_000]
+            [2_000, 2_000, 3_000, 5_000, 41_000]
         );
         assert_eq!(config.lease_for(paces[2], Millis::new(3_500)), Millis::new(4_500));
     }

@@ -16,8 +16,18 @@ use crate::observe::{Health, Observations};
 /// is being upgraded has time to come back.
 pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.listen(now);
+    // Machines have their certificates before they register, so the first of a large fleet get its pace already.
+    seen.pace = config.every(state.nodes.len().max(state.trust.enrolled.len()));
     seen.measure_gaps(now);
+    seen.follow_reachability(state);
+    // Nodes that fail at the same moment were last heard of up to one interval apart.
+    let config = &Config { together: config.together.max(seen.pace), ..*config };
     let silent = SilentNodes::new(state, seen, config, now);
+    let is_silent = |node: &Name| silent.nodes.binary_search_by(|one| one.node.cmp(node)).is_ok();
+    let is_back = |node: &&Name| !is_silent(node) && state.nodes.get(*node).is_some_and(|record| !record.lost);
+    let returned = seen.health().suspects.iter().filter(is_back).count();
+    seen.returns.add(returned, silent.count, now);
+    let is_rush = seen.returns.is_rush();
     let before = seen.health();
     let mut health = Health { last_batch: before.last_batch, flapping: silent.flapping.clone(), ..Health::default() };
     for one in &silent.nodes {
@@ -28,7 +38,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
             health.declare_lost.insert(node.clone(), "its agent has ended, and its replicas with it".into());
         } else if !one.is_expired() {
             continue;
-        } else if silent.together(one, config) <= Config::at_once(silent.count)
+        } else if !is_rush && silent.together(one, config) <= Config::at_once(silent.count)
             || before.declare_lost.contains_key(node)
         {
             health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(silence));
@@ -36,7 +46,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
             health.held.insert(node.clone(), before.held.get(node).copied().unwrap_or(now));
         }
     }
-    declare_lost(&mut health, &silent, config, now);
+    declare_lost(&mut health, &silent, config, now, is_rush);
     let event = hold_event(before, &health, silent.count, config);
     seen.set_health(health, now);
     if let Some(message) = event {
@@ -57,7 +67,7 @@ fn common(seen: &Observations, config: &Config, now: Timestamp) -> Millis {
 
 /// Returns the time from one heartbeat of an agent to the next.
 pub fn every(seen: &Observations, config: &Config) -> Millis {
-    config.every(seen.nodes().len())
+    config.every(seen.nodes().len()).max(seen.pace)
 }
 
 /// A silent node that is not lost yet.
@@ -110,7 +120,10 @@ impl<'a> SilentNodes<'a> {
             }
             silent.count += 1;
             let leaving = observed.is_some_and(|observed| observed.leaving);
-            if leaving || returning || silence >= Config::suspect_after(lease) {
+            // An evacuated node counts as silent for a new leader, too.
+            let is_unreachable =
+                seen.reachability.is_unreachable(node) || observed.is_none() && state.unreachable.contains_key(node);
+            if leaving || returning || is_unreachable || silence >= Config::suspect_after(lease) {
                 silent.nodes.push(SilentNode { node, silence, lease, leaving });
                 // A silence that was announced does not point to the network.
                 let is_announced = leaving || returning && silence < lease;
@@ -138,10 +151,10 @@ impl<'a> SilentNodes<'a> {
 
 /// Declares the next batch of held nodes lost, if it is due. Batches have a limited size, and there is a pause between
 /// them.
-fn declare_lost(health: &mut Health, silent: &SilentNodes<'_>, config: &Config, now: Timestamp) {
+fn declare_lost(health: &mut Health, silent: &SilentNodes<'_>, config: &Config, now: Timestamp, is_rush: bool) {
     let hold_for = config.hold_for;
     let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
-    if now >= next {
+    if now >= next && !is_rush {
         let mut due: Vec<(Timestamp, Name)> = health.held.iter().map(|(node, since)| (*since, node.clone())).collect();
         due.retain(|(since, _)| now - *since >= hold_for);
         due.sort();
@@ -166,9 +179,12 @@ fn declare_lost(health: &mut Health, silent: &SilentNodes<'_>, config: &Config, 
 
 /// Returns the message of an event, if a hold begins or ends.
 fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) -> Option<String> {
+    /// The most nodes that the message names.
+    const NAMED: usize = 50;
     match (before.held.is_empty(), after.held.is_empty()) {
         (true, false) => {
-            let names: Vec<&str> = after.held.keys().map(Name::as_str).collect();
+            let mut names: Vec<&str> = after.held.keys().take(NAMED).map(Name::as_str).collect();
+            names.extend((after.held.len() > NAMED).then_some("and others"));
             let silent = after.suspects.len();
             let hold_for = config.hold_for;
             Some(format!(

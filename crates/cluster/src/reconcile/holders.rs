@@ -56,7 +56,7 @@ pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &N
     }
     let lease = match observed.handing_over {
         true => config.time_to_return(true),
-        false => health::lease(seen, config, node.as_str(), now),
+        false => health::lease(seen, config, node.as_str(), now).min(config.longest_lease),
     };
     seen.promise(node.as_str(), now + lease);
     Some(lease)

@@ -9,12 +9,14 @@
 //! holds the placement engine between two decisions and tells it only what has changed.
 
 mod bases;
+mod batches;
 mod config;
 mod demands;
 mod dependencies;
 mod desired_replicas;
 mod drain;
 mod drain_preview;
+mod evacuations;
 mod fitting;
 mod health;
 mod holders;

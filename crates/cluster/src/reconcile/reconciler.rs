@@ -4,7 +4,9 @@ use icefield_api::StateVersion;
 use icefield_placement::{Solution, Unplaced};
 use icefield_spec::{Name, Timestamp};
 
+use super::batches::PlacementBatches;
 use super::drain::DrainMoves;
+use super::evacuations::{self, FailedEvacuations};
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use super::{
@@ -39,6 +41,9 @@ pub struct Reconciler {
     settled: Option<(StateVersion, BTreeSet<Name>, ForeignPorts)>,
     /// The placement engine.
     planner: IncrementalPlanner,
+    /// The rest of a large placement.
+    batches: PlacementBatches,
+    failed_evacuations: FailedEvacuations,
     /// The moves away from draining nodes.
     leaving: DrainMoves,
     /// The moves of a rebalancing that were tried last.
@@ -81,13 +86,20 @@ impl Reconciler {
         }
         for command in &commands {
             match command {
-                Command::System { node, .. } | Command::Lease { node, lost: false, .. } => seen.record(node, now),
+                Command::System { node, .. }
+                | Command::TakeBack { node, .. }
+                | Command::Lease { node, lost: false, .. } => seen.record(node, now),
                 Command::Trouble { trouble, .. } => seen.record_trouble(&trouble.machine, now),
                 _ => {}
             }
         }
         commands.extend(seen.take_notes(state, now));
         commands
+    }
+
+    /// Notes that the last [`Command::Place`] has led to `version`. A large placement then goes on without being decided again.
+    pub fn placed(&mut self, version: StateVersion) {
+        self.batches.applied(version);
     }
 
     /// Returns the number of placement decisions so far. Heartbeats alone cause none.
@@ -115,6 +127,9 @@ impl Reconciler {
         if !leases.is_empty() || state.spec.is_none() {
             return (leases, None);
         }
+        if let Some(changes) = self.batches.next(state.basis) {
+            return (vec![Command::Place { at: now, seen: state.version, changes }], None);
+        }
         let suspects = &seen.health().suspects;
         let foreign_ports = seen.foreign_ports();
         let settled = self
@@ -130,12 +145,18 @@ impl Reconciler {
         });
         match placing {
             Some((changes, placing)) if !placing.settled => {
+                let changes = self.batches.begin(changes);
                 (vec![Command::Place { at: now, seen: state.version, changes }], Some(placing))
             }
             // After the placement, so that a replica on no node is known to fit on none.
             placing => {
-                if let Some(leave) = stranded::due(state, seen, now) {
-                    return (vec![leave], placing.map(|(_, placing)| placing));
+                let urgent = evacuations::take_back(state, seen, &mut self.planner, now)
+                    .or_else(|| {
+                        evacuations::evacuate(state, seen, &mut self.planner, &mut self.failed_evacuations, now)
+                    })
+                    .or_else(|| stranded::due(state, seen, now));
+                if let Some(urgent) = urgent {
+                    return (vec![urgent], placing.map(|(_, placing)| placing));
                 }
                 let mut commands = rollouts::due(state, seen, self.planner.wanted(), now);
                 commands.extend(jobs::due(state, seen, now));

@@ -250,7 +250,8 @@ mod tests {
         case.pass(Some(3), Some(3));
         let last = |case: &Case| case.messages("node n1").pop().unwrap();
         assert_eq!(last(&case), "its certificate was not renewed, and ends in 6 days");
-        let record = Arc::make_mut(&mut case.sample.state.trust).enrolled.values_mut().next().unwrap();
+        let machine = case.sample.state.trust.enrolled.keys().next().unwrap().clone();
+        let record = Arc::make_mut(&mut case.sample.state.trust).enrolled.get_mut(&machine).unwrap();
         record.newest = case.now;
         case.pass(Some(3), Some(3));
         assert_eq!(last(&case), "its certificate is renewed");

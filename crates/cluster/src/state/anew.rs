@@ -21,8 +21,9 @@ impl State {
     ///
     /// `me` is the only server of the new cluster, `at` the time.
     pub fn begin_anew(&mut self, me: &str, at: Timestamp) {
-        for record in self.nodes.values_mut() {
+        for (node, mut record) in std::mem::take(&mut self.nodes) {
             record.generation = GenerationNumber::new(at.millis().max(record.generation.get() + LEAP));
+            self.nodes.insert(node, record);
         }
         let seconds = u32::try_from((at.millis() / 1_000).saturating_sub(YEAR_2026)).unwrap_or(0);
         self.attempts = seconds.max(self.attempts.saturating_add(LEAP as u32));

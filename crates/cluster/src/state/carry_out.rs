@@ -132,6 +132,8 @@ impl State {
             Command::Follow { at, user, change } => self.set_follow(at, user, change).map_err(Into::into),
             Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
+            Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),
+            Command::TakeBack { at, seen, node, changes } => self.take_back(version, (at, seen), node, changes),
             Command::Register { at, node, address, api, capacity, drivers, plan_schema, started } => {
                 let facts = register::NodeFacts { address, api, capacity, drivers, plan_schema, started };
                 Ok(self.register(at, node, facts))

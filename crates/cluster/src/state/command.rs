@@ -66,6 +66,28 @@ pub enum Command {
         /// The step.
         step: RoundStep,
     },
+    /// Starts the ordinary replicas of an unreachable node elsewhere. Only from version 13 of the commands on, like the next one.
+    Evacuate {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state that the changes were decided from; see [`Self::Place`].
+        seen: StateVersion,
+        /// The node.
+        node: Name,
+        /// The moves away from it.
+        changes: Vec<Change>,
+    },
+    /// Gives an evacuated node its replicas back, because it was heard of within its lease.
+    TakeBack {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state that the changes were decided from; see [`Self::Place`].
+        seen: StateVersion,
+        /// The node.
+        node: Name,
+        /// The moves back to it.
+        changes: Vec<Change>,
+    },
     /// Changes the placement.
     Place {
         /// The time.

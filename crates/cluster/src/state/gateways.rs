@@ -36,8 +36,13 @@ impl State {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
         let mut names = spec.services.keys().chain(before.into_iter().flat_map(|before| before.services.keys()));
         let part = |spec: &Spec, name| spec.mesh_member(name).map(|own| (MeshTarget::of(name, own), own.allow.clone()));
+        let partners = |spec: &Spec| -> Vec<(ServiceName, ServiceName)> {
+            let named = spec.services.iter().map(|(name, service)| (name, service.rules.talks_to.keys()));
+            named.flat_map(|(name, others)| others.map(move |other| (name.clone(), other.clone()))).collect()
+        };
         let is_same = before.and_then(|before| before.mesh.as_ref()) == spec.mesh.as_ref()
-            && (spec.mesh.is_none() || names.all(|name| part(spec, name) == before.and_then(|old| part(old, name))));
+            && (spec.mesh.is_none() || names.all(|name| part(spec, name) == before.and_then(|old| part(old, name))))
+            && (spec.mesh.is_none() || before.map(partners) == Some(partners(spec)));
         if is_same { Vec::new() } else { self.nodes.keys().cloned().collect() }
     }
 

@@ -6,11 +6,12 @@ use icefield_spec::{Bytes, Cpu, FleetNode, Machine, Name, Revision};
 use super::State;
 
 impl State {
-    /// Returns the newest generation of `node`; `None` if no spec has declared the node since it registered.
+    /// Returns the newest generation of `node`; `None` if no spec has declared the node since it registered, and while it
+    /// is evacuated.
     ///
     /// The plan is not stored: it is computed from the rest of the state.
     pub fn node_plan(&self, node: &Name) -> Option<Generation> {
-        let record = self.nodes.get(node)?;
+        let record = self.nodes.get(node).filter(|_| !self.unreachable.contains_key(node))?;
         Some(Generation { number: record.generation, hash: record.hash?, plan: self.plan(node)? })
     }
 

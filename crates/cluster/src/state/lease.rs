@@ -33,6 +33,7 @@ impl State {
             return Ok(Effect::Nothing);
         }
         record.lost = lost;
+        self.unreachable.remove(node);
         let reason = reason.to_owned();
         let event = if lost { NodeEvent::Lost { reason } } else { NodeEvent::Returned { reason } };
         self.log(at, EventDetails::Node { node: node.clone(), event });

@@ -15,6 +15,7 @@ mod base_record;
 mod base_step;
 mod carry_out;
 mod command;
+mod evacuation;
 mod event;
 mod expected;
 mod fingerprint;
@@ -76,6 +77,7 @@ pub use autoscale::{AUTOSCALED, ReplicaChange};
 pub use base_record::{BaseNode, BaseRecord, SwitchProgress};
 pub use base_step::BaseStep;
 pub use command::{Applied, Command, RebalanceStep, RolloutStep};
+pub use evacuation::{Evacuation, RELAYED};
 pub use event::{
     EventDetails, EventRecord, JobEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent, SecretEvent,
     SpecEvent, SystemEvent, TroubleEvent, TrustEvent, UntieReason, VolumeEvent,
@@ -124,9 +126,13 @@ use std::sync::Arc;
 use icefield_api::{FollowStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 /// The replicated state.
+///
+/// It is copied whenever it changes while somebody reads it. So everything that grows with the fleet is in persistent maps or
+/// behind an `Arc`, and copies share what has not changed.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct State {
     /// The number of the last command that changed anything.
@@ -143,7 +149,10 @@ pub struct State {
     pub services: BTreeMap<ServiceName, ServiceRecord>,
     /// Every node whose agent has ever registered. A record is never dropped, because the numbers of a node's
     /// generations must not start again.
-    pub nodes: BTreeMap<Name, NodeRecord>,
+    pub nodes: OrdMap<Name, NodeRecord>,
+    /// The nodes whose machines do not answer, and whose leases have not expired yet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unreachable: BTreeMap<Name, Evacuation>,
     /// The placement of all replicas.
     pub placed: Placed,
     /// The nodes that replicas are tied to by their volumes.

@@ -122,6 +122,7 @@ impl State {
             audit: _,
             requests: _,
             // These exist only once names have namespaces.
+            unreachable: _,
             releases: _,
             repositories: _,
             follows: _,

@@ -83,6 +83,7 @@ impl State {
         }
         (record.removed, record.lost) = (true, true);
         (record.cordoned, record.draining) = (false, false);
+        self.unreachable.remove(node);
         self.forget_node_of_bases(node);
         let mut events = EventBatch::new(at);
         events.add(EventDetails::Node { node: node.clone(), event: NodeEvent::Removed });

@@ -66,7 +66,14 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn put(&mut self, version: StateVersion, replica: ReplicaId, to: Assignment, decision: Decision) {
+    fn put(&mut self, version: StateVersion, mut replica: ReplicaId, mut to: Assignment, decision: Decision) {
+        // Each name in a command is an allocation of its own, and a million replicas would keep them.
+        if let Some((service, _)) = self.services.get_key_value(&replica.service) {
+            replica.service = service.clone();
+        }
+        if let Some((node, _)) = self.nodes.get_key_value(&to.node) {
+            to.node = node.clone();
+        }
         self.own_volumes(version, &replica, &to);
         self.tie(&replica, &to);
         self.hold(&replica, &to);

@@ -1,8 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::journal::Journal;
@@ -12,10 +14,10 @@ use super::journal::Journal;
 #[serde(from = "StoredPlacement")]
 pub struct Placed {
     placement: Placement,
-    decisions: BTreeMap<ReplicaId, Decision>,
+    decisions: OrdMap<ReplicaId, Decision>,
     /// The replicas of each node. It is not stored, because it follows from the placement.
     #[serde(skip)]
-    by_node: BTreeMap<Name, BTreeSet<ReplicaId>>,
+    by_node: OrdMap<Name, Arc<BTreeSet<ReplicaId>>>,
     #[serde(skip)]
     journal: Journal,
 }
@@ -32,7 +34,7 @@ pub struct Decision {
 #[derive(Deserialize)]
 struct StoredPlacement {
     placement: Placement,
-    decisions: BTreeMap<ReplicaId, Decision>,
+    decisions: OrdMap<ReplicaId, Decision>,
 }
 
 impl From<StoredPlacement> for Placed {
@@ -41,6 +43,7 @@ impl From<StoredPlacement> for Placed {
         for (replica, assignment) in stored.placement.iter() {
             by_node.entry(assignment.node.clone()).or_default().insert(replica);
         }
+        let by_node = by_node.into_iter().map(|(node, replicas)| (node, Arc::new(replicas))).collect();
         Self { placement: stored.placement, decisions: stored.decisions, by_node, journal: Journal::default() }
     }
 }
@@ -78,7 +81,7 @@ impl Placed {
 
     /// Returns the replicas on `node`, by service and index.
     pub fn on_node(&self, node: &str) -> impl Iterator<Item = (&ReplicaId, &Assignment)> {
-        let replicas = self.by_node.get(node).into_iter().flatten();
+        let replicas = self.by_node.get(node).into_iter().flat_map(|replicas| replicas.iter());
         replicas.filter_map(|replica| Some((replica, self.placement.get(replica)?)))
     }
 
@@ -103,7 +106,7 @@ impl Placed {
     ) {
         self.take_away(&replica);
         self.journal.add(version, replica.clone());
-        self.by_node.entry(assignment.node.clone()).or_default().insert(replica.clone());
+        Arc::make_mut(self.by_node.entry(assignment.node.clone()).or_default()).insert(replica.clone());
         self.decisions.insert(replica.clone(), decision);
         self.placement.insert(replica, assignment);
     }
@@ -125,7 +128,7 @@ impl Placed {
         let Some(assignment) = self.placement.remove(replica) else { return };
         self.decisions.remove(replica);
         if let Some(replicas) = self.by_node.get_mut(&assignment.node) {
-            replicas.remove(replica);
+            Arc::make_mut(replicas).remove(replica);
             if replicas.is_empty() {
                 self.by_node.remove(&assignment.node);
             }

@@ -99,7 +99,7 @@ impl Agent {
         let heartbeat = self.heartbeat(now);
         let same = self.reported.as_ref().is_some_and(|reported| is_same(reported, &heartbeat));
         if same && self.known {
-            return Said::Alive(Alive { started: Timestamp::from_millis(self.started), number: self.reports });
+            return Said::Alive(Alive::new(Timestamp::from_millis(self.started), self.reports));
         }
         self.reports += u64::from(!same);
         let heartbeat = Heartbeat { number: self.reports, ..heartbeat };

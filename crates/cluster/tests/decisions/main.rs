@@ -8,6 +8,7 @@ mod commands;
 mod daemons;
 mod declare;
 mod drains;
+mod evacuations;
 mod health;
 mod jobs;
 mod leases;

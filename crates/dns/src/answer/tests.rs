@@ -320,3 +320,25 @@ fn a_node_that_is_known_by_a_name_is_where_that_was_looked_up() {
     zone.set_host("some-host", Vec::new());
     assert_eq!(find(&zone, "named.icefield", Rtype::A), unknown);
 }
+
+#[tokio::test]
+async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_them() {
+    let (web, mut listed) = ("web".parse().unwrap(), Zone::new());
+    listed.set_cluster(&label("prod"));
+    listed.list(&web);
+    let (lacking, zone) = (listed.lacking(), std::sync::Arc::new(std::sync::RwLock::new(listed)));
+    let forward = crate::Forward::default();
+    let resolver = crate::resolver::Resolver::new(zone.clone(), &forward, ([127, 0, 0, 1], 53).into(), 1);
+    let mut query = Builder::new_vec().question();
+    query.push((Domain::<Vec<u8>>::from_chars("web.icefield".chars()).unwrap(), Rtype::A)).unwrap();
+    let (query, mut out) = (query.finish(), Vec::new());
+    let fetch = async {
+        lacking.notified().await;
+        let mut zone = zone.write().unwrap();
+        assert_eq!(zone.take_asked(), std::slice::from_ref(&web));
+        zone.set(&web, &[endpoint(0, "10.0.0.1")]);
+    };
+    tokio::join!(resolver.answer(&query, Transport::Udp, Client::Local, &mut out), fetch);
+    let answer = Message::from_slice(&out).unwrap();
+    assert_eq!((answer.header().rcode(), answer.header_counts().ancount()), (Rcode::NOERROR, 1));
+}

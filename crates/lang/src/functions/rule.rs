@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Affinity, Layout, Prefer, Rules, Spread};
+use icefield_spec::{Affinity, Bytes, Layout, Prefer, Rules, ServiceName, Spread};
 
 use super::condition::require;
 use super::{Function, Outcome};
@@ -104,6 +104,12 @@ pub(super) const KEEP_FROM: ParameterDoc = optional(
     "[]",
     "Hard: none of these services may have a replica on the same node; near() allows other labels.",
 );
+pub(super) const TALKS_TO: ParameterDoc = optional(
+    "talks_to",
+    "{\"db\": \"20MiB\"}",
+    "{}",
+    "Soft: the traffic per second of all replicas with each of these services. Each MiB between nodes costs a point.",
+);
 pub(super) const TOLERATE: ParameterDoc =
     optional("tolerate", "[\"gpu\"]", "[]", "Taints that do not keep it from a node.");
 
@@ -115,6 +121,7 @@ pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
         spread: call.field_or("spread", Vec::new(), |arg| arg.items(spread)),
         keep_with: call.field_or("keep_with", Vec::new(), |arg| arg.items(company)),
         keep_from: call.field_or("keep_from", Vec::new(), |arg| arg.items(company)),
+        talks_to: call.field_or("talks_to", BTreeMap::new(), traffic),
         tolerate: call.field_or("tolerate", Vec::new(), |arg| arg.items(|item| item.text())),
         layout: call.field_or("layout", Layout::default(), |arg| {
             arg.choice(&[("balanced", Layout::Balanced), ("packed", Layout::Packed), ("any", Layout::Any)])
@@ -135,6 +142,11 @@ fn spread(arg: &Arg<'_, '_>) -> Option<Spread> {
         Component::Spread(spread) => Some(spread),
         _ => None,
     })
+}
+
+fn traffic(arg: &Arg<'_, '_>) -> Option<BTreeMap<ServiceName, Bytes>> {
+    let entries = arg.entries(|service, bytes| bytes.key(service).as_service_name(service).zip(bytes.size()))?;
+    Some(entries.into_iter().map(|(_, entry)| entry).collect())
 }
 
 fn company(arg: &Arg<'_, '_>) -> Option<Affinity> {

@@ -44,6 +44,7 @@ pub(crate) static SERVICE: Function = Function {
             optional("spread", "[spread(\"zone\")]", "[]", "Labels to spread the replicas over."),
             rule::KEEP_WITH,
             rule::KEEP_FROM,
+            rule::TALKS_TO,
             rule::TOLERATE,
             optional(
                 "layout",

@@ -1,3 +1,5 @@
+mod traffic;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -119,6 +121,7 @@ impl<'a> Lowering<'a> {
             self.problem.services.push(rules);
             self.replicas(service, &mut layout, &mut replicas);
         }
+        self.traffic();
         self.moves(&nodes);
         self.problem.fill_scale = self.cost(POINT);
         Lowered { problem: self.problem, layout, replicas, nodes, unit: self.unit }

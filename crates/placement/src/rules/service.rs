@@ -7,6 +7,7 @@ use super::keep_with::KeepWith;
 use super::max_skew::MaxSkew;
 use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;
+use super::traffic::Traffic;
 use crate::Demand;
 use crate::engine::{LabelId, ServiceId, Side, State};
 
@@ -20,6 +21,7 @@ pub(crate) struct ServiceRules {
     pub(super) is_accompanied: bool,
     pub(super) near: Vec<KeepWith>,
     pub(super) apart: Vec<KeepFrom>,
+    pub(super) traffic: Vec<Traffic>,
     pub(super) one_per_node: bool,
     mentioned: Vec<ServiceId>,
 }
@@ -81,7 +83,11 @@ impl ServiceRules {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
                 rules.keep_apart(KeepFrom::new(service, id, label, slot, false));
             }
+            for other in demand.rules.talks_to.keys() {
+                rules.mention(state, other);
+            }
         }
+        rules.traffic = Traffic::all_of(&state.world, service);
         rules.add_rules_of_others(state, service);
         rules
     }
@@ -92,13 +98,19 @@ impl ServiceRules {
     }
 
     fn company(&mut self, state: &mut State, other: &ServiceName, label: &str) -> (ServiceId, LabelId, usize) {
-        let id = state.world.intern_service(other);
+        let id = self.mention(state, other);
         let label = state.world.columns.intern(label, &state.world.nodes);
         let slot = state.count_by(id, Side::All, label);
+        (id, label, slot)
+    }
+
+    fn mention(&mut self, state: &mut State, other: &ServiceName) -> ServiceId {
+        let id = state.world.intern_service(other);
+        state.grow();
         if !self.mentioned.contains(&id) {
             self.mentioned.push(id);
         }
-        (id, label, slot)
+        id
     }
 
     /// Adds the `keep_from` rules by which other services are kept apart from `service`.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::{Assignment, Balance, Demand, ReplicaId, ScorePart, Weight};
-use icefield_spec::{Layout, Spread};
+use icefield_spec::{Layout, Rules, ServiceName, Spread};
 use proptest::prelude::*;
 
 use crate::cases::still_fleet;
@@ -33,6 +33,13 @@ fn costs(fleet: &Fleet, replica: &ReplicaId) -> Costs {
         let cost = -f64::from(prefer.weight) * matching.count() as f64;
         *costs.entry(format!("prefer {}={}", prefer.label, prefer.value)).or_default() += cost;
     }
+    let others: BTreeSet<&ServiceName> = fleet.services.keys().chain(demand.rules.talks_to.keys()).collect();
+    for other in others.into_iter().filter(|other| **other != replica.service) {
+        let traffic = declared(fleet, &replica.service, other) + declared(fleet, other, &replica.service);
+        if traffic > 0.0 {
+            costs.insert(format!("traffic with {other}"), -traffic * local_share(fleet, &replica.service, other));
+        }
+    }
     for (resource, weight) in &fleet.objective.soft_reserve {
         if need(demand, resource) > 0 {
             costs.insert(format!("reserve of {resource}"), reserve(fleet, resource, *weight));
@@ -54,6 +61,22 @@ fn costs(fleet: &Fleet, replica: &ReplicaId) -> Costs {
         Layout::Any => {}
     }
     costs
+}
+
+/// Returns the MiB per second that `service` has declared with `other`.
+fn declared(fleet: &Fleet, service: &ServiceName, other: &ServiceName) -> f64 {
+    let demands = fleet.services.get(service).into_iter().flatten().filter(|demand| !demand.indexes.is_empty());
+    let bytes = demands.filter_map(|demand| demand.rules.talks_to.get(other)).max();
+    bytes.map_or(0.0, |bytes| Rules::MAX_TRAFFIC.min(*bytes).get() as f64 / f64::from(1 << 20))
+}
+
+/// Returns the part of the traffic between two services that stays on its node.
+fn local_share(fleet: &Fleet, service: &ServiceName, other: &ServiceName) -> f64 {
+    let share = |service: &ServiceName, node: &icefield_spec::Name| {
+        let wanted: usize = fleet.services.get(service).into_iter().flatten().map(|demand| demand.indexes.len()).sum();
+        placed(fleet, service).filter(|(_, at)| at.node == *node).count() as f64 / wanted.max(1) as f64
+    };
+    fleet.hosts.keys().map(|node| share(service, node).min(share(other, node))).sum()
 }
 
 /// Returns the number of pairs of replicas that share a domain. A replica without a domain counts as sharing one with every wanted replica.

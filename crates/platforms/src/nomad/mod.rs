@@ -217,7 +217,7 @@ impl JobWriter<'_> {
     }
 
     fn placement(&mut self, rules: &Rules, group: &mut api::TaskGroup) {
-        let Rules { require, prefer, spread, keep_with, keep_from, tolerate, layout, move_cost } = rules;
+        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost } = rules;
         group.constraints = require.iter().flat_map(|(label, condition)| constraints(label, condition)).collect();
         group.affinities.extend(prefer.iter().filter(|rule| rule.weight != 0).map(|rule| api::Affinity {
             l_target: attribute(&rule.label),
@@ -241,6 +241,7 @@ impl JobWriter<'_> {
             (!keep_with.is_empty() || !keep_from.is_empty(), "keep_with, keep_from", "they DO NOT HOLD"),
             (!tolerate.is_empty(), "tolerate", "nodes have no taints"),
             (*layout != Default::default(), "layout", "the cluster's scheduler algorithm counts"),
+            (!talks_to.is_empty(), "talks_to", "it has no effect"),
             (move_cost.is_some(), "move_cost", "it has no effect"),
         ]);
     }

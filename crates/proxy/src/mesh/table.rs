@@ -76,12 +76,15 @@ impl MeshTable {
             Some((*port, Balancer::of([Candidate { replica, weight: 1, is_near: true }])))
         });
         let own_replicas = own.collect();
+        let own_node = directory.address_of(&config.address);
         let target = |(service, addresses): (&ServiceName, &MeshAddresses)| {
             let ports = addresses.ports.iter().map(|(name, number)| {
                 let backend = Backend { service: service.clone(), port: Some(name.clone()), weight: 1 };
                 let all = directory.candidates(&backend, true);
                 let single = all.iter().map(|(index, one)| (addresses.of(*index), Arc::clone(&one.replica))).collect();
-                (*number, Replicas { single, any: Balancer::of(all.into_iter().map(|(_, one)| one)) })
+                let all = all.into_iter().map(|(_, one)| one).collect();
+                let any = Balancer::preferring(own_node.filter(|_| addresses.prefers_own_node), all);
+                (*number, Replicas { single, any })
             });
             (addresses.first, Target { service: service.clone(), addresses: addresses.clone(), ports: ports.collect() })
         };

@@ -57,7 +57,11 @@ impl Problem {
         cost = cost.plus(SumBound(farthest.into()).times(self.moves.node).times(replicas));
         let mut sizes = vec![0i64; self.services.len()];
         kinds().for_each(|kind| sizes[kind.service as usize] += 1);
-        for (service, size) in self.services.iter().zip(sizes) {
+        for (service, size) in self.services.iter().zip(sizes.iter().copied()) {
+            for traffic in &service.traffic {
+                cost = cost.plus(SumBound(traffic.own.into()).times(size));
+                cost = cost.plus(SumBound(traffic.theirs.into()).times(sizes[traffic.service as usize]));
+            }
             let steps = sum(service.even.iter().map(|even| even.step));
             cost = cost.plus(steps.times(size).times(size));
             let links = (service.near.len() + service.apart.len()) as i64 + 1;

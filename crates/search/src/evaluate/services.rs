@@ -78,6 +78,20 @@ impl View<'_> {
         }
     }
 
+    /// Returns the gain from the traffic that stays in its domain.
+    pub(super) fn local_traffic(&self) -> i64 {
+        let mut gain = 0;
+        for (index, service) in self.problem.services.iter().enumerate() {
+            for traffic in &service.traffic {
+                let others = self.counts(traffic.service as usize, traffic.label);
+                for (domain, count) in self.counts(index, traffic.label) {
+                    gain += (count * traffic.own).min(others.get(&domain).copied().unwrap_or(0) * traffic.theirs);
+                }
+            }
+        }
+        gain
+    }
+
     pub(super) fn evenness(&self) -> i64 {
         let mut cost = 0;
         for (index, service) in self.problem.services.iter().enumerate() {

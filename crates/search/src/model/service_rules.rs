@@ -1,4 +1,4 @@
-use crate::{BitSet, Link, Problem};
+use crate::{BitSet, Link, Problem, Traffic};
 
 /// The rules of a service. Each rule has the indexes of the tallies that it reads. A tally counts a service's replicas by domain.
 #[derive(Debug, Default)]
@@ -18,6 +18,16 @@ pub(crate) struct ServiceRules {
     pub(crate) apart: Vec<Pair>,
     /// All replicas of the service must be in one domain.
     pub(crate) together: Vec<Tally>,
+    /// The traffic with other services, whichever of the two declares it.
+    pub(crate) flows: Vec<Flow>,
+}
+
+/// [`Traffic`] as one of its two services sees it.
+#[derive(Debug)]
+pub(crate) struct Flow {
+    pub(crate) pair: Pair,
+    pub(crate) own: i64,
+    pub(crate) theirs: i64,
 }
 
 /// The index of a tally, and its label.
@@ -71,6 +81,7 @@ impl ServiceRules {
     /// True if a rule binds this service and the other to each other.
     pub(crate) fn is_linked_with(&self, other: usize) -> bool {
         [&self.near, &self.needed_by, &self.apart].into_iter().flatten().any(|pair| pair.service == other)
+            || self.flows.iter().any(|flow| flow.pair.service == other)
     }
 
     /// Returns the tally of the service's replicas over the label, and creates it on first use.
@@ -114,8 +125,20 @@ pub(super) fn all(problem: &Problem, sizes: &[u32], tallies: &mut Vec<(u32, u32)
     for (index, service) in problem.services.iter().enumerate() {
         service.near.iter().for_each(|link| add_near(&mut all, index, link, tallies));
         service.apart.iter().for_each(|link| add_apart(&mut all, index, link, tallies));
+        service.traffic.iter().for_each(|traffic| add_traffic(&mut all, index, traffic, tallies));
     }
     all
+}
+
+fn add_traffic(all: &mut [ServiceRules], service: usize, traffic: &Traffic, tallies: &mut Vec<(u32, u32)>) {
+    let other = traffic.service as usize;
+    let label = traffic.label;
+    let own = all[service].tally(label, tallies);
+    let theirs = all[other].tally(label, tallies);
+    let pair = Pair { label, own, theirs, service: other };
+    all[service].flows.push(Flow { pair, own: traffic.own, theirs: traffic.theirs });
+    let pair = Pair { label, own: theirs, theirs: own, service };
+    all[other].flows.push(Flow { pair, own: traffic.theirs, theirs: traffic.own });
 }
 
 fn add_near(all: &mut [ServiceRules], service: usize, link: &Link, tallies: &mut Vec<(u32, u32)>) {

@@ -41,8 +41,8 @@ impl State<'_> {
             })
     }
 
-    /// Returns the change in evenness cost if one of a service's replicas went from one node to another. Returns `None`
-    /// if the service's rules do not admit that.
+    /// Returns the change in the costs of evenness and traffic if one of a service's replicas went from one node to
+    /// another. Returns `None` if the service's rules do not admit that.
     #[inline]
     pub(super) fn service_shift(
         &self,
@@ -122,7 +122,7 @@ impl State<'_> {
                 return None;
             }
         }
-        Some(self.evenness_shift(model, rules, from, to))
+        Some(self.evenness_shift(model, rules, from, to) + self.traffic_shift(rules, from, to))
     }
 
     /// Returns the change in the cost of uneven spreading if a replica moves between two nodes.

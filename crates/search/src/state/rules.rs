@@ -87,7 +87,8 @@ impl State<'_> {
     #[inline]
     pub(super) fn joining_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
         let others = |even: &Step| self.within(even.tally, even.label, node).unwrap_or(rules.size);
-        rules.evens.iter().map(|even| even.step * i64::from(others(even))).sum()
+        rules.evens.iter().map(|even| even.step * i64::from(others(even))).sum::<i64>()
+            + self.traffic_joining(rules, node)
     }
 
     /// Returns a service that a replica of this one needs near it and would not find near the node, if there is one.

@@ -29,6 +29,7 @@ use crate::clock::Clock;
 use crate::leading::Leading;
 use crate::monitoring::Monitoring;
 use crate::packages::PackageKeeper;
+use crate::relay::Relay;
 use crate::roster::{PeerReports, Roster};
 use crate::vault::Vault;
 
@@ -37,6 +38,7 @@ pub(crate) struct App {
     pub(crate) group: Arc<Group>,
     pub(crate) leading: Arc<Leading>,
     pub(crate) cataloguer: Arc<Cataloguer>,
+    pub(crate) relay: Relay,
     pub(crate) clock: Clock,
     pub(crate) timings: Timings,
     /// The URL at which this server is reached.
@@ -61,6 +63,10 @@ pub(crate) struct App {
     pub(crate) renewal_limits: std::sync::Mutex<RateLimits<Identity>>,
     /// Limits the events about calls that the mesh does not allow.
     pub(crate) denial_limits: std::sync::Mutex<super::DenialLimits>,
+    /// Limits the checks that each node's reports about other nodes cause.
+    pub(crate) unreachable_limits: std::sync::Mutex<RateLimits<Name>>,
+    /// Limits the short requests of machines that are forwarded at once. Each needs a connection to the leader.
+    pub(crate) forward_turns: tokio::sync::Semaphore,
     /// The names of pools that machines are joining under.
     pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.
@@ -83,6 +89,8 @@ pub(crate) struct App {
     pub(crate) parse_memory: ParseMemory,
     /// Keeps requests that all agents send at once from holding up Raft.
     pub(crate) compute_limit: ComputeLimit,
+    /// The same for reports. They have turns of their own, so that leases do not wait behind plans.
+    pub(crate) report_limit: ComputeLimit,
     /// The history, and the other work for metrics.
     pub(crate) monitoring: Monitoring,
     pub(crate) live: LiveView,

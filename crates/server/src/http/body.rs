@@ -70,6 +70,11 @@ impl<T> JsonBody<T> {
     pub(crate) fn new(content: Bytes) -> Self {
         Self { content, parsed: PhantomData }
     }
+
+    /// Returns its size in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.content.len()
+    }
 }
 
 impl<T: DeserializeOwned + Send + 'static> JsonBody<T> {

@@ -1,4 +1,4 @@
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Limits how many requests are computed at once. It is for requests that come from all nodes at the same time and need
 /// processor time, such as those for their plans after a deploy.
@@ -20,11 +20,26 @@ impl ComputeLimit {
     /// Runs `work` when it is its turn, and lets other ready tasks run before the turn passes on. `work` cannot wait
     /// for anything, so a request holds up the others only while it computes.
     pub(crate) async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
-        let turn = self.0.acquire().await.expect("the semaphore is never closed");
+        let turn = self.turn().await;
         let done = work();
-        tokio::task::yield_now().await;
-        drop(turn);
+        turn.end().await;
         done
+    }
+
+    /// Waits for a turn.
+    pub(crate) async fn turn(&self) -> ComputeTurn<'_> {
+        ComputeTurn(self.0.acquire().await.expect("the semaphore is never closed"))
+    }
+}
+
+/// A request's turn to compute.
+pub(crate) struct ComputeTurn<'a>(SemaphorePermit<'a>);
+
+impl ComputeTurn<'_> {
+    /// Lets other ready tasks run, and passes the turn on.
+    pub(crate) async fn end(self) {
+        tokio::task::yield_now().await;
+        drop(self.0);
     }
 }
 

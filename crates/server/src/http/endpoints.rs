@@ -4,13 +4,15 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{EndpointChanges, EndpointMark, ErrorCode, ServiceEndpoints};
+use icefield_api::{EndpointChanges, EndpointMark, EndpointNews, EndpointWatch, ErrorCode, ServiceEndpoints};
+use icefield_cluster::state::RELAYED;
 use icefield_cluster::{EndpointCatalog, view};
 use icefield_raft::Leader;
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::app::App;
+use super::body::JsonBody;
 use super::failure::Failure;
 use super::names::named;
 use super::reading::{Answer, Read};
@@ -50,6 +52,18 @@ pub(crate) async fn of_service(
         }
         None => Err(Failure::not_leader()),
     }
+}
+
+/// Waits for changes of the endpoints that an agent or another server follows.
+pub(crate) async fn watch(
+    State(app): State<Arc<App>>,
+    body: JsonBody<EndpointWatch>,
+) -> Result<Json<EndpointNews>, Failure> {
+    let watch = body.parse_in_turn(&app.compute_limit).await?;
+    if app.group.state().await.commands < RELAYED {
+        return Err(Failure::not_found("not all servers can do this yet; /v1/endpoints has the same"));
+    }
+    app.relay.endpoints.watch(&app, watch).await.map(Json)
 }
 
 /// The query of a watch of all endpoints.

@@ -27,6 +27,11 @@ impl Failure {
         ErrorBody::new(code, message).into()
     }
 
+    /// Returns the failure as data, for another server to pass on.
+    pub(crate) fn into_body(self) -> ErrorBody {
+        self.body
+    }
+
     /// Returns the failure's code.
     pub(crate) fn code(&self) -> ErrorCode {
         self.body.code

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use icefield_api::{BodySize, FilePart, RequestKind};
 
-/// The maximum number of open connections, unless the system allows fewer open files: two for each of 5,000 agents, and
+/// The maximum number of open connections, unless the system allows fewer open files: one for each of 50,000 agents, and
 /// some more.
-pub(crate) const CONNECTIONS: usize = 16_384;
+pub(crate) const CONNECTIONS: usize = 65_536;
 
 /// The timeout for a client to prove who it is: by its certificate, or by a request with a token.
 pub(crate) const PROOF: Duration = Duration::from_secs(10);
@@ -75,8 +75,8 @@ pub(crate) struct RequestLimit {
 /// Returns the limit on the requests of a kind.
 pub(crate) const fn request_limit(kind: RequestKind) -> RequestLimit {
     let (total, divisor, noun) = match kind {
-        RequestKind::Heartbeat => (16_384, 64, "heartbeats"),
-        RequestKind::NodePlan => (16_384, 64, "agents that wait"),
+        RequestKind::Heartbeat => (65_536, 256, "heartbeats"),
+        RequestKind::NodePlan => (163_840, 640, "agents that wait"),
         RequestKind::Watch => (1_024, 4, "watches"),
         RequestKind::Read => (256, 4, "reads"),
         RequestKind::Write => (4_096, 4, "changes"),

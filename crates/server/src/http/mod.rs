@@ -1,7 +1,8 @@
 //! The HTTP API that every server serves, and the messages between the servers, on one port.
 //!
 //! Every request under `/v1` is answered by the leader (`dispatch`, `forward`), so that an answer is true for the whole
-//! group. A client can also accept the state of the server that it asks (`reading`). A request that changes something
+//! group. A client can also accept the state of the server that it asks (`reading`), and agents are answered by the
+//! server that they are connected to (`crate::relay`). A request that changes something
 //! has an idempotency key and is carried out once (`write`). The operations are declared in `icefield_api::operations`,
 //! and `router` connects each with its handler (`handler`). Handlers are in `cluster`, `specs`, `rebalance`,
 //! `services`, `endpoints`, `servers`, `nodes` and others, which `router` lists. They wait with `watch`, and ask a
@@ -52,6 +53,7 @@ mod packages;
 mod parse_memory;
 mod peers;
 mod pins;
+mod reach;
 mod reading;
 mod rebalance;
 mod request_clock;
@@ -81,13 +83,15 @@ mod write;
 
 pub(crate) use admission::Admission;
 pub(crate) use agents::AgentClient;
-pub(crate) use app::App;
+pub(crate) use app::{App, settle};
 pub(crate) use blocking::blocking;
 pub(crate) use compute_limit::ComputeLimit;
 pub(crate) use failure::Failure;
 pub(crate) use mesh::DenialLimits;
 pub(crate) use parse_memory::ParseMemory;
+pub(crate) use reach::UNREACHABLE_REPORTS;
 pub(crate) use router::router;
 pub(crate) use secrets::set_own_secret;
+pub(crate) use series::take_sample;
 pub(crate) use serve::serve;
 pub(crate) use transport::HttpTransport;

@@ -1,20 +1,21 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri};
 use icefield_api::{
-    Alive, DrainReport, ErrorCode, Heartbeat, HeartbeatReply, NodeAction, NodeHistory, NodeStatus, PastGeneration,
+    Alive, DrainReport, ErrorCode, Heartbeat, HeartbeatReply, NodeAction, NodeAnswer, NodeHistory, NodeMessage,
+    NodeStatus, PastGeneration, RelayAnswer, RelayBatch,
 };
-use icefield_cluster::observe::{Observations, check_reach, is_removed};
+use icefield_cluster::observe::{Observations, check_reach};
 use icefield_cluster::{Command, view};
 use icefield_plan::{Generation, GenerationNumber};
-use icefield_spec::{Name, Revision, ServiceName, Timestamp};
+use icefield_raft::Leader;
+use icefield_spec::Name;
 
 use super::agents::AgentClient;
-use super::app::{App, name, settle};
+use super::app::{App, name};
 use super::body::JsonBody;
 use super::failure::Failure;
 use super::headers::TRACES_OF_REPLICAS;
@@ -22,7 +23,6 @@ use super::reading::{Answer, Encoded, Read};
 use super::sender::Sender;
 use super::watch::{self, IndexSource, Watch};
 use super::write::JsonWrite;
-use crate::leading::Promise;
 
 /// Cordons, drains, uncordons or removes a node.
 pub(crate) async fn node(
@@ -97,23 +97,62 @@ pub(crate) async fn generation(
     Ok(Json(generation))
 }
 
-/// Returns a node's current generation.
+/// Returns a node's current generation. An agent that names its units gets it from this server's own state, without them.
 pub(crate) async fn plan(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
+    headers: HeaderMap,
     uri: Uri,
 ) -> Result<Encoded<Generation>, Failure> {
     let node = name(&node)?;
     let watch: Watch = watch::query(&uri)?;
-    Read::new(&app, watch.stale).await?;
-    let number = || async { Ok(app.group.state().await.nodes.get(&node).map_or(0, |record| record.generation.get())) };
-    watch.until(&app, IndexSource::State, number).await?;
+    let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
+    if let Some(after) = known.and(watch.after()) {
+        if !await_plan(&app, &node, after, watch.longest()).await? {
+            return Ok(Encoded::nothing());
+        }
+    } else {
+        Read::new(&app, watch.stale).await?;
+        let number = || async { Ok(offered(&*app.group.state().await, &node)) };
+        watch.until(&app, IndexSource::State, number).await?;
+    }
+    // The state is read in the turn, so that a queue of requests does not keep old copies of it.
+    let turn = app.compute_limit.turn().await;
     let read = Read::after_wait(&app, watch.stale).await;
-    let answer = || Some(read.answer(read.state.node_plan(&node)?).encode());
-    let answer = app.compute_limit.run(answer).await;
-    let answer =
-        answer.map(|answer| answer.with_header(TRACES_OF_REPLICAS, app.monitoring.traces.of_node(&read.state, &node)));
-    answer.ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))
+    let mut generation =
+        read.state.node_plan(&node).ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))?;
+    generation.leave_out(known.unwrap_or_default());
+    let answer = read
+        .answer(generation)
+        .encode()
+        .with_header(TRACES_OF_REPLICAS, app.monitoring.traces.of_node(&read.state, &node));
+    turn.end().await;
+    Ok(answer)
+}
+
+/// Returns the number of the generation that a node would get now; 0 for none.
+fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
+    state.nodes.get(node).filter(|_| !state.unreachable.contains_key(node)).map_or(0, |record| record.generation.get())
+}
+
+/// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
+async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, Failure> {
+    let own = node.clone();
+    let mut waiter = app.relay.plans.add(move |state| offered(state, &own) > after);
+    if offered(&*app.group.state().await, node) <= after {
+        let mut ends = app.ends.clone();
+        tokio::select! {
+            _ = tokio::time::timeout(longest, waiter.woken()) => {}
+            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(Failure::ending()),
+        }
+    }
+    let state = app.group.state().await;
+    let is_traced = state.spec.as_ref().is_some_and(|spec| spec.telemetry().export.is_some());
+    // Only the leader knows the spans of an apply.
+    if is_traced && offered(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
+        return Err(Failure::not_leader());
+    }
+    Ok(offered(&state, node) != after)
 }
 
 /// Processes an agent's report.
@@ -123,22 +162,10 @@ pub(crate) async fn heartbeat(
     sender: Sender,
     body: JsonBody<Heartbeat>,
 ) -> Result<Json<HeartbeatReply>, Failure> {
-    let node = name(&node)?;
-    let mut heartbeat = body.parse_in_turn(&app.compute_limit).await?;
-    {
-        let state = app.group.state().await;
-        if is_removed(&state, &node, heartbeat.started) {
-            let message = format!("node {node} was removed; start its agent anew to have it join again");
-            return Err(Failure::new(ErrorCode::Conflict, message));
-        }
-        check_reach(&state, &node, &mut heartbeat, &sender.author.from).map_err(Failure::invalid)?;
-    }
-    refuse_replaced(&app, &node, heartbeat.started).await?;
-    let known = heartbeat.endpoints.clone();
-    if let Some(applied) = app.leading.heartbeat(&node, heartbeat).await? {
-        settle(applied)?;
-    }
-    Ok(Json(reply(&app, &node, &known).await?))
+    let (node, bytes) = (name(&node)?, body.bytes());
+    let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
+    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from).map_err(Failure::invalid)?;
+    reply(app.relay.pass_on(node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?)
 }
 
 /// Records that an agent's last report is still true.
@@ -147,34 +174,25 @@ pub(crate) async fn alive(
     Path(node): Path<String>,
     body: JsonBody<Alive>,
 ) -> Result<Json<HeartbeatReply>, Failure> {
-    let node = name(&node)?;
+    let (node, bytes) = (name(&node)?, body.bytes());
     let alive = body.parse().await?;
-    refuse_replaced(&app, &node, alive.started).await?;
-    let known = app.leading.alive(&node, &alive).await?;
-    let unknown = known.is_none();
-    Ok(Json(HeartbeatReply { unknown, ..reply(&app, &node, &known.unwrap_or_default()).await? }))
-}
-
-async fn refuse_replaced(app: &App, node: &Name, started: Timestamp) -> Result<(), Failure> {
-    if !app.leading.is_replaced(node, started).await? {
-        return Ok(());
+    match app.relay.own_reply(&app, &node, &alive).await {
+        Some(reply) => Ok(Json(reply)),
+        None => reply(app.relay.pass_on(node, NodeMessage::Alive(alive), bytes).await?),
     }
-    let message = format!(
-        "another agent, which came later, runs as node {node}; end one of them, and let its machine join under a name of its own"
-    );
-    Err(Failure::new(ErrorCode::Conflict, message))
 }
 
-async fn reply(
-    app: &App,
-    node: &Name,
-    known: &BTreeMap<ServiceName, Option<Revision>>,
-) -> Result<HeartbeatReply, Failure> {
-    let Promise { every, lease, fence } = app.leading.promise(node).await?;
-    let state = app.group.state().await;
-    let generation = state.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
-    let endpoints = app.leading.look(|seen| view::changed_endpoints(&state, seen, node, known)).await?;
-    let trust = state.trust.mark;
-    let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
-    Ok(HeartbeatReply { generation, every, lease, fence, unknown: false, endpoints, trust, servers })
+fn reply(answer: NodeAnswer) -> Result<Json<HeartbeatReply>, Failure> {
+    match answer {
+        NodeAnswer::Heard(reply) | NodeAnswer::Vouched(reply) => Ok(Json(*reply)),
+        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
+    }
+}
+
+/// Answers the messages that another server passes on.
+pub(crate) async fn relay(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RelayBatch>,
+) -> Result<Json<RelayAnswer>, Failure> {
+    crate::relay::answer(&app, body.parse().await?).await.map(Json)
 }

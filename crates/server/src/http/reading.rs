@@ -78,6 +78,11 @@ impl<T: Serialize> Answer<T> {
 }
 
 impl<T> Encoded<T> {
+    /// Creates the answer that there is nothing new.
+    pub(crate) fn nothing() -> Self {
+        Self { response: axum::http::StatusCode::NO_CONTENT.into_response(), value: PhantomData }
+    }
+
     /// Adds a header, if there is a value for it.
     pub(crate) fn with_header(mut self, name: HeaderName, value: Option<String>) -> Self {
         self.response.headers_mut().extend(value.and_then(|value| Some((name, value.try_into().ok()?))));

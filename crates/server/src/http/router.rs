@@ -14,8 +14,8 @@ use super::guard::front;
 use super::handler::{Route, route};
 use super::{
     autoscale, bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, mesh, metrics, nodes,
-    packages, peers, rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust, usage,
-    volume_moves, volumes,
+    packages, peers, reach, rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust,
+    usage, volume_moves, volumes,
 };
 
 /// The OpenAPI document. It is created only once, because it never changes.
@@ -127,6 +127,9 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetCaller, live::caller),
         route(GetLoginOptions, login::options),
         route(LogIn, login::log_in),
+        route(Relay, nodes::relay),
+        route(WatchEndpoints, endpoints::watch),
+        route(ReportUnreachable, reach::report),
     ]
 }
 

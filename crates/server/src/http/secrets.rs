@@ -195,10 +195,19 @@ pub(crate) async fn of_node(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     sender: Sender,
+    uri: axum::http::Uri,
 ) -> Result<Json<NodeSecrets>, Failure> {
-    let node = name(&node)?;
+    #[derive(serde::Deserialize)]
+    struct Lacking {
+        only: Option<String>,
+    }
+    let (node, Lacking { only }) = (name(&node)?, super::watch::query(&uri)?);
     let state = app.state().await?;
-    let sealed = view::secrets_of(&state, &node);
+    let mut sealed = view::secrets_of(&state, &node);
+    if let Some(only) = only {
+        let only: std::collections::BTreeSet<&str> = only.split(',').collect();
+        sealed.retain(|number, _| only.contains(number.to_string().as_str()));
+    }
     let mut answer = NodeSecrets { schema: SCHEMA, values: Default::default() };
     if sealed.is_empty() {
         return Ok(Json(answer));

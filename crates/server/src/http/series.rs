@@ -11,7 +11,8 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use data_encoding::BASE64;
 use icefield_api::{
-    BlockPage, HistoryBlocks, Kpis, NodeSample, SCHEMA, SampleOrder, SeriesSource, ServiceKpis, TimeSeries,
+    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeAnswer, NodeMessage, NodeSample, SCHEMA, SampleOrder, SeriesSource,
+    ServiceKpis, TimeSeries,
 };
 use icefield_cluster::State as Agreed;
 use icefield_metrics::history::{DAY, Points, is_count};
@@ -39,35 +40,44 @@ pub(crate) async fn sample(
     Path(node): Path<String>,
     body: JsonBody<NodeSample>,
 ) -> Result<Json<SampleOrder>, Failure> {
-    let (node, sample) = (name(&node)?, body.parse_in_turn(&app.compute_limit).await?);
+    let (node, bytes) = (name(&node)?, body.bytes());
+    let sample = Box::new(body.parse_in_turn(&app.compute_limit).await?);
+    match app.relay.pass_on(node, NodeMessage::Sample(sample), bytes).await? {
+        NodeAnswer::Sampled(order) => Ok(Json(order)),
+        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the sample")),
+    }
+}
+
+/// Records the sample of a node on the leader, and returns the order for the next one.
+pub(crate) async fn take_sample(app: &App, node: &Name, sample: NodeSample) -> SampleOrder {
     let state = app.group.state().await;
-    let Some(spec) = state.spec.as_ref().filter(|_| state.nodes.contains_key(&node)) else {
-        return Ok(Json(SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() }));
+    let Some(spec) = state.spec.as_ref().filter(|_| state.nodes.contains_key(node)) else {
+        return SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() };
     };
     let mut placed: Vec<_> = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).collect();
     placed.sort();
     let has_path = sample.path.is_some();
     if let Some(hardware) = sample.hardware {
-        app.monitoring.risks().report(&node, hardware, app.clock.now());
+        app.monitoring.risks().report(node, hardware, app.clock.now());
     }
-    app.monitoring.recorder().add(&node, &placed, sample);
+    app.monitoring.recorder().add(node, &placed, sample);
     let scrape = placed
         .iter()
         .filter_map(|replica| Some((replica.service.clone(), spec.services.get(&replica.service)?.metrics.clone()?)));
     // Each node has its moment in the first two thirds of a step. So they do not come at once, and are in time for its end.
     let (step, time) = (u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000, app.clock.now().millis());
-    let next = (time / step + 1) * step + hash(&node) % (step * 2 / 3);
+    let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
     let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
-    let peer = is_due.then(|| peer_of(&state, &node, hash((&node, next)))).flatten();
-    Ok(Json(SampleOrder { next: Millis::new(next - time), scrape: scrape.collect(), peer }))
+    let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
+    SampleOrder { next: Millis::new(next - time), scrape: scrape.collect(), peer }
 }
 
 /// Returns the address of another node's agent. `random` chooses it among the next 64.
 fn peer_of(state: &Agreed, node: &Name, random: u64) -> Option<String> {
     let others = state
         .nodes
-        .range::<Name, _>((Bound::Excluded(node), Bound::Unbounded))
-        .chain(state.nodes.range::<Name, _>(..node));
+        .range::<_, Name>((Bound::Excluded(node), Bound::<&Name>::Unbounded))
+        .chain(state.nodes.range::<_, Name>((Bound::Unbounded, Bound::Excluded(node))));
     let others: Vec<_> = others.take(64).filter(|(_, record)| !record.lost && !record.removed).collect();
     let (_, record) = others.get(random.checked_rem(others.len() as u64)? as usize)?;
     Some(record.api.split_once("://")?.1.to_owned())

@@ -1,6 +1,8 @@
+use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -18,11 +20,15 @@ use icefield_cluster::access::{Credentials, Peer};
 use icefield_listen::{Answers, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
 use icefield_pki::{Identity, LocalToken};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::failure::Failure;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
 use crate::Extras;
+
+/// The most addresses of servers that are remembered.
+const SERVER_ADDRESSES: usize = 32;
 
 /// The limits of connections.
 const LIMITS: Limits = Limits {
@@ -43,15 +49,16 @@ const LIMITS: Limits = Limits {
 
 /// Serves connections until `ends` is true and the requests in progress have been answered. The connections use TLS
 /// with the identity in `keyring`, or are plain if there is none. With `token`, only requests that have it are let in.
+/// Connections from other addresses than those of servers run on `crowd`.
 pub(crate) async fn serve(
     listener: TcpListener,
     keyring: Option<Keyring>,
     token: Option<LocalToken>,
-    router: Router,
+    (router, crowd): (Router, Option<Handle>),
     mut ends: watch::Receiver<bool>,
 ) {
     let security = keyring.clone().map_or(Security::Plain, Security::Keyring);
-    let host = Arc::new(RouterService { keyring, token, router });
+    let host = Arc::new(RouterService { keyring, token, router, crowd, servers: Mutex::default() });
     icefield_listen::serve(listener, security, LIMITS, host, async {
         // If the sender was dropped, the server is stopping too.
         drop(ends.wait_for(|ends| *ends).await);
@@ -66,6 +73,9 @@ struct RouterService {
     /// The token of a cluster without TLS.
     token: Option<LocalToken>,
     router: Router,
+    crowd: Option<Handle>,
+    /// The addresses from which servers have connected lately, the newest last.
+    servers: Mutex<VecDeque<IpAddr>>,
 }
 
 /// Passes the requests of one connection to the router, with the [`Peer`] that sends them. As long as the peer has not
@@ -80,6 +90,10 @@ struct Requests {
 impl Host for RouterService {
     type Body = Body;
 
+    fn crowd_runtime(&self, address: IpAddr) -> Option<&Handle> {
+        self.crowd.as_ref().filter(|_| !self.servers.lock().unwrap_or_else(PoisonError::into_inner).contains(&address))
+    }
+
     fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
         let presented = match &chain {
             Some(chain) => Credentials::from(chain),
@@ -89,6 +103,14 @@ impl Host for RouterService {
         // The certificate of a removed machine remains valid until it expires, but must not get a slot that is kept
         // for known machines.
         let member = chain.as_ref().zip(self.keyring.as_ref()).and_then(|(chain, keyring)| keyring.member(chain));
+        if let Some(Identity::Server(_)) = member {
+            let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+            servers.retain(|known| *known != address);
+            servers.push_back(address);
+            if servers.len() > SERVER_ADDRESSES {
+                servers.pop_front();
+            }
+        }
         if let Some(identity) = member
             && let Err(full) = keep(&slot, &identity)
         {
@@ -170,7 +192,7 @@ mod tests {
         let url = format!("https://{}", listener.local_addr().unwrap());
         let (_ending, ends) = watch::channel(false);
         let router = Router::new().route("/", get(is_stranger));
-        let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), None, router, ends));
+        let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), None, (router, None), ends));
         for (credential, expected) in [(Some(other), "false"), (Some(removed), "true"), (None, "true")] {
             let keyring = Keyring::new(KeyringContent::new(Bundle::from(&authority), credential));
             let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
@@ -189,7 +211,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (ending, ends) = watch::channel(false);
-        let serving = tokio::spawn(serve(listener, None, None, router, ends));
+        let serving = tokio::spawn(serve(listener, None, None, (router, None), ends));
         let http = icefield_client::Http::new(Default::default(), None).client();
         for _ in 0..3 {
             let answer = http.get(format!("{url}/panics")).send().await.unwrap();

@@ -216,6 +216,7 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
         service.unit.run.is_proxy() || !service.allow.is_empty() || service.update.traffic.is_some()
     };
     let needed = |service: &icefield_spec::Service| match service.autoscale {
+        _ if !service.rules.talks_to.is_empty() => Some(icefield_cluster::state::RELAYED),
         Some(_) => Some(AUTOSCALED),
         None => is_new(service).then_some(GATEWAYS),
     };
@@ -246,8 +247,14 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses sizes by `auto()` and risks of nodes, unless all servers and agents know them.
+/// Refuses declared traffic in a mesh, sizes by `auto()` and risks of nodes, unless all servers and agents know them.
 async fn check_adaptive(app: &App, spec: &Spec) -> Result<(), Failure> {
+    let talks = spec.mesh.is_some() && spec.services.values().any(|service| !service.rules.talks_to.is_empty());
+    if talks && let Some(node) = app.group.state().await.node_before(icefield_plan::TRAFFIC_SCHEMA) {
+        let message =
+            format!("the agent of {node} runs an earlier version, whose mesh knows no talks_to; upgrade it first");
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    }
     if spec.policy.risks.is_none() && spec.services.values().all(|service| service.unit.autosize.is_none()) {
         return Ok(());
     }

@@ -27,7 +27,8 @@ pub(super) async fn run(app: &Arc<App>) {
     loop {
         let state = app.group.state().await;
         let every = state.spec.as_ref().map_or_else(|| Telemetry::default().every, |spec| spec.telemetry().every);
-        let step = step_seconds(every, values);
+        // Each node has five values, also in the first step.
+        let step = step_seconds(every, values.max(5 * state.nodes.len()));
         app.monitoring.step.store(step, Ordering::Relaxed);
         drop(state);
         // Each second is looked at, so that a shorter step begins at once.

@@ -8,5 +8,6 @@ mod group;
 mod harness;
 mod load;
 mod membership;
+mod relay;
 mod start;
 mod truth;

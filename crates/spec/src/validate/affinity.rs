@@ -5,7 +5,7 @@ use super::cycles::{cycles, format_cycle};
 use crate::{Rules, ServiceName};
 
 impl<'a> Check<'a> {
-    /// Checks the rules `keep_with` and `keep_from` of a service or a job.
+    /// Checks the rules `keep_with`, `keep_from` and `talks_to` of a service or a job.
     pub(super) fn affinity(&mut self, path: &str, name: &ServiceName, rules: &Rules) {
         for (rule, affinities) in [("keep_with", &rules.keep_with), ("keep_from", &rules.keep_from)] {
             for affinity in affinities {
@@ -13,6 +13,7 @@ impl<'a> Check<'a> {
                 self.label(path, rule, &affinity.label);
             }
         }
+        self.traffic(&format!("{path}.talks_to"), name, rules);
         let name = name.as_str();
         for affinity in &rules.keep_with {
             let Some(other) = self.find(&affinity.service.clone().into()).map(ServiceName::as_str) else { continue };
@@ -24,6 +25,22 @@ impl<'a> Check<'a> {
             } else if self.declared.keep_from.contains(&(other, name, label)) {
                 let message = format!("{other:?} has {name:?} in its keep_from, by the same label {label:?}");
                 self.report(format!("{path}.keep_with"), message).help = help;
+            }
+        }
+    }
+
+    fn traffic(&mut self, path: &str, name: &ServiceName, rules: &Rules) {
+        for (other, traffic) in &rules.talks_to {
+            if self.find_or_report(path, &other.clone().into()) == Some(name) {
+                self.report(path, format!("{:?} is the service itself", other.as_str())).help =
+                    Some("to have its replicas on one node, name it in keep_with".into());
+            }
+            if traffic.get() == 0 || *traffic > Rules::MAX_TRAFFIC {
+                let (other, most) = (other.as_str(), Rules::MAX_TRAFFIC);
+                self.report(
+                    path,
+                    format!("the traffic with {other:?} must be more than 0 and at most {most} per second"),
+                );
             }
         }
     }

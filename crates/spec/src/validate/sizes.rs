@@ -95,6 +95,7 @@ impl Check<'_> {
             ("spread", rules.spread.len()),
             ("keep_with", rules.keep_with.len()),
             ("keep_from", rules.keep_from.len()),
+            ("talks_to", rules.talks_to.len()),
             ("tolerate", rules.tolerate.len()),
             ("after", after.len()),
         ];

@@ -5,13 +5,17 @@ mod history;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use icefield_api::ApplyRequest;
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
 
 use self::agents::AgentCost;
-use super::{CALM, RunningFleet, spec, steady, until, until_healthy};
+use super::agent::Agent;
+use super::fleet::{FleetCounts, SimulatedFleet};
+use super::{CALM, PATIENCE, allow_connections, spec, steady, until_healthy};
 use crate::dev_cluster::DevCluster;
 use crate::machine::Machine;
 use crate::server_group::{ServerGroup, token};
@@ -153,24 +157,50 @@ pub(crate) async fn measure(common: &Common, arguments: ObserveArguments) -> Res
 async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path>) -> Result<LeaderLoad, Failure> {
     let ObserveArguments { nodes, replicas, seconds, no_browser } = arguments;
     let servers = ServerGroup::start_with(common, history.as_slice()).await?;
-    let RunningFleet { fleet, mut agents } = RunningFleet::register(&servers, nodes).await?;
-    servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, replicas)?)).await?;
-    until(&fleet, |fleet| fleet.replicas() == replicas as usize).await?;
-    until_healthy(&servers).await?;
+    allow_connections()?;
+    let apply = async |replicas| {
+        Ok::<_, Failure>(servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, replicas)?)).await?)
+    };
+    apply(0).await?;
+    let (fleet, mut agents) = (Arc::new(SimulatedFleet::new(servers.addresses.clone(), None)), JoinSet::new());
+    for number in 1..=nodes {
+        agents.spawn(Agent::new(number, None, Arc::clone(&fleet)).run());
+        // If too many connected at once, the kernel would drop connections.
+        until(&fleet, |counts| counts.served + 200 >= number as usize).await?;
+    }
+    until(&fleet, |counts| counts.served == nodes as usize).await?;
+    apply(replicas).await?;
+    until_healthy(&servers.client, &spec(nodes, replicas)?).await?;
     if history.is_some() {
-        fleet.begin_sampling();
-        until(&fleet, |fleet| fleet.samples() >= nodes as usize).await?;
+        fleet.is_sampling.send_replace(true);
+        until(&fleet, |counts| counts.samples >= nodes as usize).await?;
     }
     tokio::time::sleep(CALM).await;
     let leader = servers.leader().await?;
     let at = servers.addresses.iter().position(|address| *address == leader).ok_or("an unknown server leads")?;
-    let samples = fleet.samples();
-    let load = steady(&servers, &fleet, Duration::from_secs(seconds.max(1))).await?;
-    let samples_per_second = (fleet.samples() - samples) as f64 / load.seconds;
+    let before = fleet.counts().clone();
+    let load = steady(&servers.pids()[at..=at], Duration::from_secs(seconds.max(1))).await?;
+    let after = fleet.counts().clone();
     let page = if no_browser { None } else { Some(visit(&format!("http://{leader}"), token(), "n-1").await?) };
     agents.shutdown().await;
-    let (cpu_percent, resident_mib) = (load.cpu_percent[at], load.resident_mib[at]);
-    Ok(LeaderLoad { cpu_percent, resident_mib, samples_per_second, page, failures: fleet.failures() })
+    Ok(LeaderLoad {
+        cpu_percent: load.cpu_percent[0],
+        resident_mib: load.resident_mib[0] as f64,
+        samples_per_second: (after.samples - before.samples) as f64 / load.seconds,
+        page,
+        failures: (after.failures - before.failures, after.failure.filter(|_| after.failures > before.failures)),
+    })
+}
+
+async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&FleetCounts) -> bool) -> Result<(), Failure> {
+    let began = Instant::now();
+    while !is_so(&fleet.counts()) {
+        if began.elapsed() > PATIENCE {
+            return Err(format!("the agents take too long: {:?}", fleet.counts()).into());
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
 }
 
 async fn small_page(common: &Common) -> Result<Page, Failure> {

@@ -15,7 +15,10 @@ impl Observations {
 
     /// Returns for how long `report` of `node` had been true when the node was last heard of.
     pub(crate) fn age_when_heard(&self, node: &str, report: &ReplicaReport) -> Millis {
-        let more = self.nodes.get(node).map_or(Millis::default(), |observed| observed.heard_at - observed.reported_at);
+        let more = self
+            .nodes
+            .get(node)
+            .map_or(Millis::default(), |observed| self.confirmed_at(observed) - observed.reported_at);
         report.since + more
     }
 
@@ -23,7 +26,7 @@ impl Observations {
     const BRISK: Millis = Millis::new(500);
 
     /// Notes that this server listens. It must be called regularly: a call that comes late adds to the server's deafness.
-    pub(crate) fn listen(&mut self, now: Timestamp) {
+    pub fn listen(&mut self, now: Timestamp) {
         /// The longest normal time between two calls.
         const USUAL: Millis = Millis::new(250);
         let late = now - self.listened - USUAL;
@@ -40,15 +43,18 @@ impl Observations {
     /// Returns the same as [`Self::silence`] for a node whose last heartbeat is `observed`.
     pub(crate) fn silence_of(&self, observed: Option<&NodeObservation>, now: Timestamp) -> Millis {
         match observed {
-            Some(observed) => observed.silence(now, self.deaf),
+            Some(observed) => {
+                let vouched = self.sessions_of(observed).map(|session| session.silence(now, self.deaf));
+                vouched.fold(observed.silence(now, self.deaf), Millis::min)
+            }
             None => now - self.since - self.deaf,
         }
     }
 
     /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server been there to listen.
     pub(crate) fn is_outdated(&self, node: &str, now: Timestamp) -> bool {
-        let within = self.usual.max(Self::BRISK) * 2;
-        self.nodes.get(node).is_none_or(|observed| now - observed.heard_at > within)
+        let within = self.usual.max(self.pace).max(Self::BRISK) * 2;
+        self.nodes.get(node).is_none_or(|observed| now - self.confirmed_at(observed) > within)
     }
 
     /// Returns the longest recent gap between a node's heartbeats; 0 for an unknown node.

@@ -29,6 +29,10 @@ pub enum NodeEvent {
         /// The reason; may be empty.
         reason: String,
     },
+    /// The node's machine does not answer others, so its ordinary replicas start elsewhere.
+    Unreachable,
+    /// An unreachable node was heard of within its lease.
+    Reachable,
     /// A lost node is back.
     Returned {
         /// The reason; may be empty.
@@ -57,6 +61,8 @@ impl NodeEvent {
             Self::AtRisk { risk: None } => "no longer counts as being at risk".into(),
             Self::AgentRestarted => "its agent was restarted".into(),
             Self::Lost { reason } => format!("lost{}", because(reason)),
+            Self::Unreachable => "unreachable: its machine does not answer, so its replicas start elsewhere".into(),
+            Self::Reachable => "reachable again within its lease: it keeps its replicas".into(),
             Self::Returned { reason } => format!("returned{}", because(reason)),
             Self::Cordoned => "cordoned: it takes no new replicas".into(),
             Self::Draining => "draining: its replicas leave".into(),

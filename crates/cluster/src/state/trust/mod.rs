@@ -47,7 +47,7 @@ pub struct Trust {
     /// The users and their tokens, by name.
     pub users: BTreeMap<Name, UserRecord>,
     /// The machines that belong to the cluster.
-    pub enrolled: BTreeMap<Identity, Enrolment>,
+    pub enrolled: imbl::OrdMap<Identity, Enrolment>,
     /// The revoked certificates, until they expire.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use icefield_api::PoolLimit;
 use icefield_pki::Identity;
 use icefield_spec::{FleetNode, MachineFacts, Name, Revision};
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{State, TrustRefusal};
@@ -18,8 +19,8 @@ pub struct PoolGrant {
     /// The pool, and the number of machines.
     pub pool: PoolLimit,
     /// The machines that have joined, by the hashes of their requests. One whose answer was lost gets the same name again.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub joined: BTreeMap<Revision, Name>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub joined: OrdMap<Revision, Name>,
 }
 
 impl PoolGrant {

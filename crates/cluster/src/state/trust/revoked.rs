@@ -48,8 +48,9 @@ impl Trust {
         for other in &others {
             self.expel(other, at);
         }
-        for enrolment in self.enrolled.values_mut() {
+        for (machine, mut enrolment) in std::mem::take(&mut self.enrolled) {
             enrolment.keys.clear();
+            self.enrolled.insert(machine, enrolment);
         }
     }
 

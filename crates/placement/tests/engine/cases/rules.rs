@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Affinity, Condition, Layout, Prefer, Rules, Spread};
+use icefield_spec::{Affinity, Bytes, Condition, Layout, Prefer, Rules, ServiceName, Spread};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -15,13 +15,14 @@ pub(super) fn rules() -> impl Strategy<Value = Rules> {
     let spreads = prop_oneof![2 => Just(vec![]).boxed(), 3 => vec(spread(), 1..=3).boxed()];
     let tolerate = vec(select(&["gpu", "old", "none"][..]).prop_map(str::to_owned), 0..=2);
     let layout = select(&[Layout::Balanced, Layout::Packed, Layout::Balanced, Layout::Any][..]);
-    (require(), vec(prefer, 0..=2), spreads, companies(), companies(), tolerate, layout).prop_map(
-        |(require, prefer, spread, keep_with, keep_from, tolerate, layout)| Rules {
+    (require(), vec(prefer, 0..=2), spreads, companies(), companies(), traffic(), tolerate, layout).prop_map(
+        |(require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout)| Rules {
             require,
             prefer,
             spread,
             keep_with,
             keep_from,
+            talks_to,
             tolerate,
             layout,
             move_cost: None,
@@ -68,6 +69,13 @@ fn companies() -> impl Strategy<Value = Vec<Affinity>> {
     let company = (0..7u8, label)
         .prop_map(|(service, label)| Affinity { service: name(&format!("s{service}")), label: label.to_owned() });
     prop_oneof![6 => Just(vec![]).boxed(), 1 => vec(company, 1..=2).boxed()]
+}
+
+/// Generates traffic with other services, also with the service itself and beyond the bounds; mostly none.
+fn traffic() -> impl Strategy<Value = BTreeMap<ServiceName, Bytes>> {
+    let service = (0..7u8).prop_map(|service| name::<ServiceName>(&format!("s{service}")));
+    let bytes = select(&[0, 1_000, 20 << 20, 1 << 30, 1 << 50][..]).prop_map(Bytes::new);
+    prop_oneof![3 => Just(BTreeMap::new()).boxed(), 1 => btree_map(service, bytes, 1..=3).boxed()]
 }
 
 fn label() -> impl Strategy<Value = String> {

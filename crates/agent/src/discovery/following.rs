@@ -1,0 +1,51 @@
+//! The requests for endpoints, and the choice of the services to follow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use icefield_api::operations::WatchEndpoints;
+use icefield_api::{EndpointChanges, EndpointMark, EndpointNews, EndpointWatch, ErrorCode};
+use icefield_client::{Client, ClientError};
+use icefield_spec::ServiceName;
+use tokio::time::Instant;
+
+/// An answer about endpoints.
+pub(super) enum EndpointAnswer {
+    Differences(EndpointNews),
+    /// The answer of servers of an earlier version.
+    Lists(EndpointChanges),
+}
+
+/// Sends `watch`. Servers that cannot answer it are asked for the changes since `mark` instead.
+pub(super) async fn ask(
+    client: Client,
+    watch: EndpointWatch,
+    mark: Option<EndpointMark>,
+) -> Result<EndpointAnswer, ClientError> {
+    match client.call(WatchEndpoints, [], &watch).await {
+        Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => {
+            client.changed_endpoints(mark, watch.wait.duration()).await.map(EndpointAnswer::Lists)
+        }
+        answer => answer.map(EndpointAnswer::Differences),
+    }
+}
+
+/// The services that programs on this node have looked up lately. In a large cluster, only these are followed.
+#[derive(Debug, Default)]
+pub(super) struct AskedServices(BTreeMap<ServiceName, Instant>);
+
+impl AskedServices {
+    /// The time for which a service is followed after the last query, and the most services.
+    const KEPT: Duration = Duration::from_secs(600);
+    const MOST: usize = 256;
+
+    /// Adds the services that were just `asked` for, and returns all that are to be followed.
+    pub(super) fn update(&mut self, asked: Vec<ServiceName>, now: Instant) -> BTreeSet<ServiceName> {
+        self.0.extend(asked.into_iter().map(|service| (service, now)));
+        let mut recent: Vec<_> =
+            std::mem::take(&mut self.0).into_iter().filter(|(_, at)| now - *at < Self::KEPT).collect();
+        recent.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
+        self.0 = recent.into_iter().take(Self::MOST).collect();
+        self.0.keys().cloned().collect()
+    }
+}

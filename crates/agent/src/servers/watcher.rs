@@ -1,0 +1,90 @@
+use std::net::IpAddr;
+use std::time::Duration;
+
+use icefield_api::operations::ReportUnreachable;
+use icefield_api::{Reach, Unreachable, WatchedNode};
+use icefield_client::reach;
+use icefield_spec::{Host, Name};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::Servers;
+
+/// Tries TCP handshakes with the node that the servers name, and tells them when its machine stops answering.
+pub(crate) struct NodeWatcher {
+    pub(crate) servers: Servers,
+    pub(crate) node: Name,
+    pub(crate) address: Host,
+    pub(crate) watched: watch::Receiver<Option<WatchedNode>>,
+}
+
+impl NodeWatcher {
+    /// The time between two handshakes, and the bounds of their timeout. In between, it is four times the last round trip.
+    const EVERY: Duration = Duration::from_millis(200);
+    const PATIENCE: (Duration, Duration) = (Duration::from_millis(150), Duration::from_secs(1));
+    /// The most reports of one silence, and the pause between two.
+    const REPORTS: (u32, Duration) = (3, Duration::from_millis(300));
+    /// The time between two handshakes with a node that does not answer.
+    const WHILE_SILENT: Duration = Duration::from_secs(2);
+
+    pub(crate) async fn run(self) {
+        let mut watched = self.watched.clone();
+        loop {
+            let target = watched.borrow_and_update().clone().filter(|target| !self.shares_kernel(target));
+            let watch = async {
+                match target {
+                    Some(target) => self.watch(&target).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = watch => {}
+                changed = watched.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Returns true if this machine's own kernel would answer.
+    fn shares_kernel(&self, target: &WatchedNode) -> bool {
+        *target.api.host() == self.address
+            || target.api.host().parse().is_ok_and(|address: IpAddr| address.is_loopback())
+    }
+
+    async fn watch(&self, target: &WatchedNode) {
+        let url = target.api.to_string();
+        let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
+        // A node that has never answered may be behind a firewall, so it is not reported.
+        let (mut patience, mut reports) = (Self::PATIENCE.1, 0);
+        let mut asked = Instant::now();
+        loop {
+            let began = Instant::now();
+            match reach(address, patience).await {
+                Reach::Answers => {
+                    (patience, reports) =
+                        ((began.elapsed() * 4).clamp(Self::PATIENCE.0, Self::PATIENCE.1), Self::REPORTS.0);
+                    sleep_until(began + Self::EVERY).await;
+                }
+                Reach::Silent if reports > 0 => {
+                    reports -= 1;
+                    self.report(Unreachable { node: target.node.clone(), waited: patience.into() }).await;
+                    sleep(Self::REPORTS.1).await;
+                }
+                Reach::Silent | Reach::Unknown => {
+                    patience = Self::PATIENCE.1;
+                    // Once the node is lost, the leader names another one.
+                    if asked.elapsed() > self.servers.paced(Self::WHILE_SILENT) {
+                        asked = Instant::now();
+                        self.servers.ask_leader();
+                    }
+                    sleep(Self::WHILE_SILENT).await;
+                }
+            }
+        }
+    }
+
+    async fn report(&self, report: Unreachable) {
+        let client = self.servers.client();
+        let verdict = timeout(Self::WHILE_SILENT, client.call(ReportUnreachable, [&self.node], &report)).await;
+        tracing::debug!(node = %report.node, ?verdict, "the watched node does not answer");
+    }
+}

@@ -1,0 +1,144 @@
+//! Simulated agents in processes of their own, because one process may not open enough files for all.
+
+use std::ops::RangeInclusive;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use icefield_api::{EnrolRequest, JoinRole, JoinTokenRequest, PoolLimit};
+use icefield_client::{Client, Http, HttpOptions};
+use icefield_pki::{Bundle, Credential, Identity, JoinToken, KeyPair, joining_config};
+use icefield_spec::{Millis, Name};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::task::JoinSet;
+
+use super::agent::Agent;
+use super::fleet::{FleetCounts, SimulatedFleet};
+use super::servers::SecureGroup;
+use crate::Failure;
+
+/// The most agents of one process.
+const PER_PROCESS: u32 = 17_000;
+
+/// The processes of the agents. They end when this value is dropped.
+pub(super) struct AgentProcesses(Vec<(Child, ChildStdin, Lines<BufReader<ChildStdout>>)>);
+
+/// The orders to such a process. It answers each with its counters.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(super) enum CrowdOrder {
+    /// Gets the certificates of these nodes.
+    Join {
+        addresses: Vec<String>,
+        token: String,
+        nodes: RangeInclusive<u32>,
+    },
+    /// Starts all agents at once.
+    Start,
+    /// Drops all connections at once.
+    Cut,
+    Count,
+}
+
+impl AgentProcesses {
+    /// Starts the processes, and lets `nodes` machines join the pool `n`.
+    pub(super) async fn join(servers: &SecureGroup, nodes: u32) -> Result<Self, Failure> {
+        let token = JoinToken::generate(servers.token.authority())?;
+        let (pool, valid) = (Some(PoolLimit { name: Name::new("n")?, limit: nodes }), Millis::new(3_600_000));
+        let request =
+            JoinTokenRequest { id: token.id(), hash: token.hash(), role: JoinRole::Node, name: None, pool, valid };
+        servers.client.create_join_token(&request).await?;
+        let mut crowd = Self(Vec::new());
+        for first in (1..=nodes).step_by(PER_PROCESS as usize) {
+            let mut command = Command::new(std::env::current_exe()?);
+            command.args(["scale", "--as-agents"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut child = command.kill_on_drop(true).spawn()?;
+            let (mut input, output) = child.stdin.take().zip(child.stdout.take()).ok_or("a process without pipes")?;
+            let nodes = first..=nodes.min(first + PER_PROCESS - 1);
+            send(
+                &mut input,
+                &CrowdOrder::Join { addresses: servers.addresses.clone(), token: token.reveal().to_string(), nodes },
+            )
+            .await?;
+            crowd.0.push((child, input, BufReader::new(output).lines()));
+        }
+        crowd.answers().await?;
+        Ok(crowd)
+    }
+
+    /// Gives all processes an order, and returns the sum of their counters.
+    pub(super) async fn order(&mut self, order: CrowdOrder) -> Result<FleetCounts, Failure> {
+        for (_, input, _) in &mut self.0 {
+            send(input, &order).await?;
+        }
+        self.answers().await
+    }
+
+    async fn answers(&mut self) -> Result<FleetCounts, Failure> {
+        let mut sum = FleetCounts::default();
+        for (_, _, output) in &mut self.0 {
+            sum = sum.with(serde_json::from_str(&output.next_line().await?.ok_or("a process of agents has ended")?)?);
+        }
+        Ok(sum)
+    }
+
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.0.iter().filter_map(|(child, ..)| child.id()).collect()
+    }
+}
+
+async fn send(input: &mut ChildStdin, order: &CrowdOrder) -> Result<(), Failure> {
+    Ok(input.write_all(format!("{}\n", serde_json::to_string(order)?).as_bytes()).await?)
+}
+
+/// Runs agents as the standard input orders, until that ends.
+pub(super) async fn serve() -> Result<(), Failure> {
+    use std::io::Write as _;
+    let (sender, mut orders) = tokio::sync::mpsc::unbounded_channel();
+    std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    let (mut fleet, mut credentials, mut agents) =
+        (Arc::new(SimulatedFleet::new(Vec::new(), None)), Vec::new(), JoinSet::new());
+    while let Some(order) = orders.recv().await {
+        match serde_json::from_str(&order)? {
+            CrowdOrder::Join { addresses, token, nodes } => {
+                let bundle;
+                (bundle, credentials) = enrol(&addresses, &token.parse()?, nodes).await?;
+                fleet = Arc::new(SimulatedFleet::new(addresses, bundle));
+            }
+            CrowdOrder::Start => {
+                for (number, credential) in credentials.drain(..) {
+                    agents.spawn(Agent::new(number, Some(credential), Arc::clone(&fleet)).run());
+                }
+            }
+            CrowdOrder::Cut => fleet.cut.send_replace(()),
+            CrowdOrder::Count => {}
+        }
+        writeln!(std::io::stdout(), "{}", serde_json::to_string(&*fleet.counts())?)?;
+    }
+    Ok(())
+}
+
+/// Gets a certificate for each node, over one connection.
+async fn enrol(
+    addresses: &[String],
+    token: &JoinToken,
+    mut nodes: RangeInclusive<u32>,
+) -> Result<(Option<Bundle>, Vec<(u32, Credential)>), Failure> {
+    /// The requests in progress. A server limits those of one address without a certificate.
+    const AT_ONCE: usize = 64;
+    let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
+    let client = Client::over(http, addresses.iter().map(|address| format!("https://{address}")));
+    let (mut bundle, mut credentials, mut requests) = (None, Vec::new(), JoinSet::new());
+    loop {
+        for number in nodes.by_ref().take(AT_ONCE - requests.len()) {
+            let (key, client) = (KeyPair::generate()?, client.clone());
+            let identity = Some(Identity::Node(Name::new(&format!("n-{number}"))?));
+            let request = EnrolRequest { token: token.reveal(), request: key.request()?, identity, facts: None };
+            requests.spawn(async move { (number, key, client.enrol(&request).await) });
+        }
+        let Some(joined) = requests.join_next().await else { return Ok((bundle, credentials)) };
+        let (number, key, answer) = joined?;
+        let answer = answer?;
+        credentials.push((number, Credential::new(answer.chain, key)?));
+        bundle = Some(answer.bundle);
+    }
+}

@@ -1,0 +1,44 @@
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use icefield_api::Reach;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+
+/// Tries a TCP handshake with `address`, a host and a port, for at most `patience`.
+///
+/// A kernel answers for a process that stands still or has ended. So silence means that the machine is off, or cut off.
+pub async fn reach(address: &str, patience: Duration) -> Reach {
+    let Ok(Ok(Some(address))) = timeout(patience, async { lookup_host(address).await.map(|mut all| all.next()) }).await
+    else {
+        return Reach::Unknown;
+    };
+    // TCP repeats a lost packet only after a second.
+    let second = async {
+        sleep(patience / 2).await;
+        handshake(address).await
+    };
+    let either = async {
+        tokio::select! {
+            reach = handshake(address) => reach,
+            reach = second => reach,
+        }
+    };
+    timeout(patience, either).await.unwrap_or(Reach::Silent)
+}
+
+async fn handshake(address: SocketAddr) -> Reach {
+    match TcpStream::connect(address).await {
+        Ok(stream) => {
+            // A reset leaves no socket waiting on either side. Without it, the sockets only stay for a minute.
+            let _ = stream.set_zero_linger();
+            Reach::Answers
+        }
+        Err(error) => match error.kind() {
+            ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reach::Answers,
+            ErrorKind::HostUnreachable | ErrorKind::TimedOut => Reach::Silent,
+            _ => Reach::Unknown,
+        },
+    }
+}

@@ -1,0 +1,198 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use icefield_api::{EndpointDifference, EndpointNews, EndpointWatch, Endpoints};
+use icefield_spec::{Name, Revision, ServiceName};
+use imbl::OrdMap;
+
+use crate::State;
+
+/// The endpoints of the services that agents follow, each with its last versions, so that a watch gets only differences.
+///
+/// The leader computes its table. The other servers fill theirs by a watch of their own. Copies are cheap.
+#[derive(Debug, Clone)]
+pub struct EndpointTable {
+    cluster: Option<Name>,
+    on_demand: bool,
+    directory: Revision,
+    names: Arc<BTreeSet<ServiceName>>,
+    /// The versions of each service's endpoints, the newest last.
+    lists: OrdMap<ServiceName, Vec<Arc<Endpoints>>>,
+}
+
+impl Default for EndpointTable {
+    fn default() -> Self {
+        Self {
+            cluster: None,
+            on_demand: false,
+            directory: Revision::of(&()),
+            names: Arc::default(),
+            lists: OrdMap::new(),
+        }
+    }
+}
+
+impl EndpointTable {
+    /// The versions that are kept of each list. An agent that is further behind gets the whole list.
+    const VERSIONS: usize = 4;
+    /// The largest product of nodes and replicas for which every node gets all endpoints.
+    const SMALL: usize = 1_000_000;
+
+    /// Takes the names of the cluster and its services from `state`.
+    pub fn set_directory(&mut self, state: &State) {
+        self.cluster = state.spec.as_ref().map(|spec| spec.cluster.clone());
+        // The declared replicas count before they are placed, so that a large apply is not sent to everybody at first.
+        let declared =
+            state.spec.iter().flat_map(|spec| spec.services.values()).map(|service| service.replicas as usize).sum();
+        self.on_demand = state.nodes.len().saturating_mul(state.placed.placement().len().max(declared)) > Self::SMALL;
+        if !self.names.iter().eq(state.services.keys()) {
+            self.set_names(state.services.keys().cloned().collect());
+        }
+        self.directory = Revision::of(&(&self.cluster, self.on_demand, &self.names));
+    }
+
+    fn set_names(&mut self, names: BTreeSet<ServiceName>) {
+        self.retain(|service| names.contains(service));
+        self.names = Arc::new(names);
+    }
+
+    /// Drops the endpoints of the services for which `keep` returns false.
+    pub fn retain(&mut self, keep: impl Fn(&ServiceName) -> bool) {
+        for service in self.lists.keys().filter(|service| !keep(service)).cloned().collect::<Vec<_>>() {
+            self.lists.remove(&service);
+        }
+    }
+
+    /// Returns true if only the services that somebody asks for are kept.
+    pub fn is_on_demand(&self) -> bool {
+        self.on_demand
+    }
+
+    /// Returns the names of all services.
+    pub fn names(&self) -> &BTreeSet<ServiceName> {
+        &self.names
+    }
+
+    /// Returns the endpoints of a service, if the table has them.
+    pub fn get(&self, service: &ServiceName) -> Option<&Endpoints> {
+        self.lists.get(service)?.last().map(Arc::as_ref)
+    }
+
+    /// Sets the endpoints of a service.
+    pub fn set(&mut self, service: ServiceName, endpoints: Endpoints) {
+        if self.get(&service).is_some_and(|current| current.revision == endpoints.revision) {
+            return;
+        }
+        let versions = self.lists.entry(service).or_default();
+        versions.push(Arc::new(endpoints));
+        if versions.len() > Self::VERSIONS {
+            versions.remove(0);
+        }
+    }
+
+    /// Returns true if this table has not changed since it was copied from `other`.
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        self.directory == other.directory && self.lists.ptr_eq(&other.lists)
+    }
+
+    /// Returns true if the answer to `watch` would have anything new.
+    pub fn has_news(&self, watch: &EndpointWatch) -> bool {
+        watch.directory != Some(self.directory) || self.outdated(watch).next().is_some()
+    }
+
+    /// Returns the answer to `watch`.
+    pub fn news(&self, watch: &EndpointWatch) -> EndpointNews {
+        let difference = |(service, versions): (&ServiceName, &Vec<Arc<Endpoints>>)| {
+            let known = watch.services.get(service).copied().flatten();
+            let before = versions.iter().find(|version| Some(version.revision) == known);
+            Some((service.clone(), EndpointDifference::between(before.map(Arc::as_ref), versions.last()?)))
+        };
+        EndpointNews {
+            cluster: self.cluster.clone(),
+            on_demand: self.on_demand,
+            directory: self.directory,
+            names: (watch.directory != Some(self.directory)).then(|| BTreeSet::clone(&self.names)),
+            services: self.outdated(watch).filter_map(difference).collect(),
+        }
+    }
+
+    fn outdated<'a>(
+        &'a self,
+        watch: &'a EndpointWatch,
+    ) -> impl Iterator<Item = (&'a ServiceName, &'a Vec<Arc<Endpoints>>)> {
+        let all = (!self.on_demand).then(|| self.lists.iter());
+        let asked =
+            self.on_demand.then(|| watch.services.keys().filter_map(|service| self.lists.get_key_value(service)));
+        all.into_iter().flatten().chain(asked.into_iter().flatten()).filter(|(service, versions)| {
+            watch.services.get(*service).copied().flatten() != versions.last().map(|newest| newest.revision)
+        })
+    }
+
+    /// Returns the watch by which another server follows `services`, and all that this table has.
+    pub fn watch(&self, services: impl IntoIterator<Item = ServiceName>) -> EndpointWatch {
+        let known = |service: ServiceName| {
+            let revision = self.get(&service).map(|endpoints| endpoints.revision);
+            (service, revision)
+        };
+        let services = services.into_iter().chain(self.lists.keys().cloned()).map(known);
+        let services: BTreeMap<_, _> = services.take(EndpointWatch::SERVICES).collect();
+        EndpointWatch { directory: Some(self.directory), services, ..EndpointWatch::default() }
+    }
+
+    /// Takes the answer to [`Self::watch`].
+    pub fn apply(&mut self, news: EndpointNews) {
+        (self.cluster, self.on_demand, self.directory) = (news.cluster, news.on_demand, news.directory);
+        if let Some(names) = news.names {
+            self.set_names(names);
+        }
+        for (service, difference) in news.services {
+            match difference.apply(self.get(&service)) {
+                Some(endpoints) => self.set(service, endpoints),
+                None => drop(self.lists.remove(&service)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_plan::Endpoint;
+    use icefield_spec::ReplicaIndex;
+
+    use super::*;
+
+    fn list(indexes: std::ops::Range<u32>) -> Endpoints {
+        let endpoint = |index| Endpoint {
+            index: ReplicaIndex::new(index),
+            node: "n1".parse().unwrap(),
+            address: "10.0.0.1".into(),
+            ports: BTreeMap::new(),
+            protocols: BTreeMap::new(),
+            zone: None,
+            weight: None,
+        };
+        Endpoints::new(indexes.map(endpoint).collect())
+    }
+
+    #[test]
+    fn a_copy_gets_only_the_differences_of_the_services_that_it_asks_for() {
+        let [web, db]: [ServiceName; 2] = ["web", "db"].map(|name| name.parse().unwrap());
+        let (mut leader, mut copy) =
+            (EndpointTable { on_demand: true, ..EndpointTable::default() }, EndpointTable::default());
+        leader.set(web.clone(), list(0..500));
+        leader.set(db.clone(), list(0..3));
+        let mut follow = |leader: &EndpointTable| {
+            let news = leader.news(&copy.watch([web.clone()]));
+            let sent = (news.services[&web].set.len(), news.services[&web].removed.len());
+            copy.apply(news);
+            assert_eq!((copy.get(&web), copy.get(&db)), (leader.get(&web), None));
+            assert!(!leader.has_news(&copy.watch([])));
+            sent
+        };
+        assert_eq!(follow(&leader), (500, 0));
+        leader.set(web.clone(), list(1..502));
+        assert_eq!(follow(&leader), (2, 1));
+        (2..8).for_each(|first| leader.set(web.clone(), list(first..502)));
+        assert_eq!(follow(&leader), (495, 0), "one that is far behind gets the whole list");
+    }
+}

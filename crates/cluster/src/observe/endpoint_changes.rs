@@ -1,0 +1,66 @@
+//! The services whose endpoints may have changed, so that the others need not be computed again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use icefield_spec::{Name, ServiceName};
+use imbl::ordmap::DiffItem;
+
+use super::{NodeObservation, Observations};
+use crate::State;
+
+/// The changes that reports have brought since they were last taken.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ChangedServices {
+    services: BTreeSet<ServiceName>,
+    /// The nodes that were heard of for the first time. Their replicas counted as serving before.
+    nodes: Vec<Name>,
+    /// True if there were too many to keep.
+    is_all: bool,
+}
+
+impl ChangedServices {
+    /// The most services that are kept. Nodes can make up names.
+    const MOST: usize = 20_000;
+
+    pub(super) fn note(&mut self, node: &Name, before: Option<&NodeObservation>, after: &NodeObservation) {
+        match before {
+            _ if self.is_all => {}
+            Some(before) => self.services.extend(before.services_that_differ(after).cloned()),
+            None => self.nodes.push(node.clone()),
+        }
+        if self.services.len() > Self::MOST {
+            *self = Self { is_all: true, ..Self::default() };
+        }
+    }
+}
+
+impl Observations {
+    /// Returns the services whose endpoints may differ from those at the last call, when the state was `before`; `None` for all.
+    pub fn take_changed_services(&mut self, before: &State, after: &State) -> Option<BTreeSet<ServiceName>> {
+        let ChangedServices { mut services, mut nodes, is_all } = std::mem::take(&mut self.changed);
+        let spec = |state: &State| state.spec.as_ref().map(Arc::as_ptr);
+        if is_all || spec(before) != spec(after) || before.commands != after.commands {
+            return None;
+        }
+        if before.basis != after.basis || before.risks != after.risks {
+            let has_changed = |name: &&ServiceName| {
+                !before.placed.placement().shares_service(after.placed.placement(), name.as_str())
+                    || before.services.get(*name) != after.services.get(*name)
+            };
+            services.extend(after.services.keys().filter(has_changed).cloned());
+            nodes.extend(before.nodes.diff(&after.nodes).filter_map(|item| match item {
+                DiffItem::Update { old: (node, old), new: (_, new) } => {
+                    (old.lost != new.lost || old.address != new.address).then(|| node.clone())
+                }
+                DiffItem::Add(..) | DiffItem::Remove(..) => None,
+            }));
+            let at_risk = before.risks.keys().chain(after.risks.keys());
+            nodes.extend(at_risk.filter(|node| before.avoided(node) != after.avoided(node)).cloned());
+        }
+        for node in nodes {
+            services.extend(after.placed.on_node(node.as_str()).map(|(replica, _)| replica.service.clone()));
+        }
+        Some(services)
+    }
+}

@@ -1,0 +1,141 @@
+//! The nodes whose heartbeats another server answers. The leader hears of them only when one is overdue.
+
+use icefield_api::Vouching;
+use icefield_spec::{Millis, Name, Timestamp};
+
+use super::Observations;
+use crate::observe::NodeObservation;
+
+/// The last statement of a server that its nodes are alive.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Session {
+    at: Timestamp,
+    /// This server's total deafness until then.
+    deaf: Millis,
+    /// The time since which the server has heard of each of them.
+    confirmed_at: Timestamp,
+}
+
+impl Session {
+    /// The time without a batch after which a session is forgotten.
+    const EXPIRY: Millis = Millis::new(120_000);
+
+    /// Returns the silence of its nodes. If their server fails, they have a whole lease to find another one.
+    pub(super) fn silence(&self, now: Timestamp, deaf: Millis) -> Millis {
+        (now - self.at) - (deaf - self.deaf)
+    }
+}
+
+impl Observations {
+    /// Takes a server's statement about the nodes that it vouches for. Returns true if the session was known.
+    pub fn renew_session(&mut self, vouching: &Vouching, now: Timestamp) -> bool {
+        let id = vouching.session;
+        for (node, silence) in &vouching.overdue {
+            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.vouched_by.contains(&id)) else {
+                continue;
+            };
+            observed.vouched_by.retain(|session| *session != id);
+            if now - *silence > observed.heard_at {
+                (observed.heard_at, observed.deaf) = (now - *silence, self.deaf);
+            }
+        }
+        let session = Session { at: now, deaf: self.deaf, confirmed_at: now - vouching.heard_within };
+        let is_known = self.sessions.insert(id, session).is_some();
+        self.forget_sessions(now);
+        is_known
+    }
+
+    /// Lets `session` vouch for a node that was just heard of.
+    pub fn vouch(&mut self, node: &Name, session: u64) {
+        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.vouched_by.contains(&session)) {
+            observed.vouched_by.push(session);
+        }
+    }
+
+    /// Returns true if the next heartbeats of a node need no answer by the leader, as long as they confirm its report.
+    pub fn is_settled(&self, node: &Name) -> bool {
+        self.nodes.get(node).is_some_and(|observed| !observed.unrecorded && !observed.leaving && !observed.handing_over)
+            && !self.reachability.is_unreachable(node)
+    }
+
+    fn forget_sessions(&mut self, now: Timestamp) {
+        let deaf = self.deaf;
+        let is_over = |session: &Session| session.silence(now, deaf) > Session::EXPIRY;
+        if !self.sessions.values().any(is_over) {
+            return;
+        }
+        let vouched = self.nodes.iter().filter(|(_, observed)| !observed.vouched_by.is_empty());
+        for node in vouched.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
+            self.catch_up(&node);
+        }
+        self.sessions.retain(|_, session| !is_over(session));
+        for observed in self.nodes.values_mut() {
+            observed.vouched_by.retain(|session| self.sessions.contains_key(session));
+        }
+    }
+
+    pub(super) fn sessions_of<'a>(&'a self, observed: &'a NodeObservation) -> impl Iterator<Item = &'a Session> {
+        observed.vouched_by.iter().filter_map(|session| self.sessions.get(session))
+    }
+
+    /// Returns the last time at which a node's report was certainly true.
+    pub(crate) fn confirmed_at(&self, observed: &NodeObservation) -> Timestamp {
+        self.sessions_of(observed).map(|session| session.confirmed_at).fold(observed.heard_at, Timestamp::max)
+    }
+
+    /// Stores what servers have vouched for in a node's own observation, so that this time does not count as a gap.
+    pub(super) fn catch_up(&mut self, node: &Name) {
+        let Some(observed) = self.nodes.get(node) else { return };
+        let newest = self.sessions_of(observed).max_by_key(|session| session.confirmed_at).copied();
+        if let Some(session) = newest.filter(|session| session.confirmed_at > observed.heard_at)
+            && let Some(observed) = self.nodes.get_mut(node)
+        {
+            (observed.heard_at, observed.deaf) = (session.confirmed_at, session.deaf);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::{Alive, Capacity, Heartbeat};
+    use icefield_spec::{Bytes, Cpu};
+
+    use super::*;
+    use crate::state::sample::{name, time};
+
+    fn statement(session: u64, overdue: &[(&str, u64)]) -> Vouching {
+        let overdue = overdue.iter().map(|(node, silence)| (name(node), Millis::new(*silence))).collect();
+        Vouching { session, heard_within: Millis::new(10_000), overdue }
+    }
+
+    fn vouched(sessions: &[u64]) -> Observations {
+        let mut seen = Observations::new(time(0));
+        let capacity = Capacity { cpu: Cpu::from_millis(1), memory: Bytes::new(1), ports: None };
+        seen.heartbeat(&name("n1"), Heartbeat::new(time(1), "10.0.0.1".parse().unwrap(), capacity), time(0));
+        for session in sessions {
+            assert!(!seen.renew_session(&statement(*session, &[]), time(0)));
+            seen.vouch(&name("n1"), *session);
+        }
+        seen
+    }
+
+    #[test]
+    fn a_vouched_node_is_silent_from_when_its_server_last_heard_of_it() {
+        let mut seen = vouched(&[7]);
+        assert!(seen.renew_session(&statement(7, &[]), time(60_000)));
+        assert_eq!(seen.silence("n1", time(61_000)), Millis::new(1_000));
+        seen.renew_session(&statement(7, &[("n1", 10_300)]), time(62_000));
+        seen.renew_session(&statement(7, &[]), time(63_000));
+        assert_eq!(seen.silence("n1", time(63_000)), Millis::new(11_300));
+    }
+
+    #[test]
+    fn the_server_that_a_node_has_left_cannot_make_it_silent() {
+        let mut seen = vouched(&[7, 8]);
+        seen.renew_session(&statement(7, &[("n1", 30_000)]), time(60_000));
+        seen.renew_session(&statement(8, &[]), time(60_000));
+        assert_eq!(seen.silence("n1", time(60_000)), Millis::new(0));
+        assert!(seen.alive(&name("n1"), &Alive::new(time(1), 1), time(60_000)));
+        assert_eq!(seen.gap("n1", time(60_000)), Millis::new(10_000), "the vouched time is no gap");
+    }
+}

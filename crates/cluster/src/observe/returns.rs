@@ -1,0 +1,60 @@
+use icefield_spec::{Millis, Timestamp};
+
+/// The rate at which silent nodes are heard of again.
+///
+/// After a power cut, servers take a large fleet back at the rate that they can bear. The nodes that wait for their turn are
+/// silent, but not dead.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Returns {
+    /// The beginning of the present count, and the number of nodes that have returned since.
+    counted: (Timestamp, usize),
+    /// The first and the last time at which the count was reached without a break.
+    rush: Option<(Timestamp, Timestamp)>,
+}
+
+impl Returns {
+    /// The time within which nodes count as returning together. It is longer than an agent waits between attempts.
+    const WINDOW: Millis = Millis::new(30_000);
+    /// The longest time for which returning nodes keep others from being lost.
+    const LONGEST: Millis = Millis::new(300_000);
+
+    /// Counts nodes that have returned, in a fleet of `fleet` nodes.
+    pub(crate) fn add(&mut self, returned: usize, fleet: usize, now: Timestamp) {
+        if now - self.counted.0 > Self::WINDOW {
+            self.counted = (now, 0);
+        }
+        self.rush = self.rush.filter(|(_, last)| now - *last <= Self::WINDOW);
+        self.counted.1 += returned;
+        if self.counted.1 >= (fleet / 100).max(100) {
+            self.counted = (now, 0);
+            self.rush = Some((self.rush.map_or(now, |(first, _)| first), now));
+        }
+    }
+
+    /// Returns true while so many nodes return that the silent ones are probably on their way, too.
+    pub(crate) fn is_rush(&self) -> bool {
+        self.rush.is_some_and(|(first, last)| last - first < Self::LONGEST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rush_needs_many_nodes_and_ends_after_a_pause_or_five_minutes() {
+        let (mut returns, at) =
+            (Returns::default(), |seconds: u64| Timestamp::from_millis(1_000_000 + seconds * 1_000));
+        returns.add(499, 50_000, at(0));
+        assert!(!returns.is_rush());
+        returns.add(1, 50_000, at(1));
+        assert!(returns.is_rush());
+        returns.add(0, 50_000, at(32));
+        assert!(!returns.is_rush());
+        let lasted = (40..400).take_while(|second| {
+            returns.add(500, 50_000, at(*second));
+            returns.is_rush()
+        });
+        assert_eq!(lasted.count(), 300);
+    }
+}

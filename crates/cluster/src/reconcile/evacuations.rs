@@ -1,0 +1,77 @@
+//! The early replacement of the replicas of nodes whose machines do not answer.
+
+use std::collections::BTreeMap;
+
+use icefield_api::StateVersion;
+use icefield_placement::{Change, ChangeKind};
+use icefield_spec::{Name, Timestamp};
+
+use super::Config;
+use super::incremental_planner::IncrementalPlanner;
+use crate::observe::Observations;
+use crate::state::{Evacuation, RELAYED};
+use crate::{Command, State};
+
+/// The nodes for which no moves were found, each with the basis of that attempt.
+pub(super) type FailedEvacuations = BTreeMap<Name, StateVersion>;
+
+/// Returns the command that gives an evacuated node its replicas back, if one was heard of again.
+pub(super) fn take_back(
+    state: &State,
+    seen: &Observations,
+    planner: &mut IncrementalPlanner,
+    now: Timestamp,
+) -> Option<Command> {
+    let (node, evacuation) = returned(state, seen)?;
+    let back = |(replica, place): (&_, &icefield_placement::Assignment)| {
+        // A replica that was updated or scaled away meanwhile is not what the node runs.
+        let current =
+            state.placed.get(replica).filter(|current| current.revision == place.revision && current.node != *node)?;
+        let kind = ChangeKind::Move { from: current.node.clone(), to: place.clone() };
+        Some(Change { replica: replica.clone(), kind, reason: format!("{node} answers again, and still runs it") })
+    };
+    let changes: Vec<Change> = evacuation.replicas.iter().filter_map(back).collect();
+    // If the rules no longer allow the way back, the replacements stay.
+    let changes = planner.fitting(state, &changes).filter(|changes| state.allows(changes)).unwrap_or_default();
+    Some(Command::TakeBack { at: now, seen: state.version, node: node.clone(), changes })
+}
+
+fn returned<'a>(state: &'a State, seen: &Observations) -> Option<(&'a Name, &'a Evacuation)> {
+    state
+        .unreachable
+        .iter()
+        .find(|(node, _)| seen.node(node.as_str()).is_some() && !seen.health().is_suspect(node.as_str()))
+}
+
+/// Returns the command that starts the ordinary replicas of an unreachable node elsewhere. Singletons and attempts of jobs keep
+/// their lease, and replicas that can run nowhere else stay.
+///
+/// Nothing is done if many nodes are silent, because then the network has probably failed, or for a node that flaps.
+pub(super) fn evacuate(
+    state: &State,
+    seen: &Observations,
+    planner: &mut IncrementalPlanner,
+    failed: &mut FailedEvacuations,
+    now: Timestamp,
+) -> Option<Command> {
+    failed.retain(|_, basis| *basis == state.basis);
+    let is_due = |node: &&Name| {
+        !state.unreachable.contains_key(*node) && !failed.contains_key(*node) && seen.may_record(node, now)
+    };
+    let node = seen.reachability.unreachable().find(is_due).filter(|_| state.commands >= RELAYED)?;
+    let fleet = state.nodes.values().filter(|record| !record.lost).count();
+    if seen.health().suspects.len() > Config::at_once(fleet) {
+        return None;
+    }
+    let is_ordinary = |change: &Change| {
+        matches!(&change.kind, ChangeKind::Move { from, .. } if from == node) && !state.is_singleton(&change.replica)
+    };
+    let moves = planner.without(state, &[node]).into_iter().filter(is_ordinary);
+    let moves: Vec<Change> =
+        moves.map(|change| Change { reason: format!("{node} is unreachable"), ..change }).collect();
+    let Some(changes) = planner.fitting(state, &moves).filter(|changes| !changes.is_empty()) else {
+        failed.insert(node.clone(), state.basis);
+        return None;
+    };
+    Some(Command::Evacuate { at: now, seen: state.version, node: node.clone(), changes })
+}

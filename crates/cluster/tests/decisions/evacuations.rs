@@ -1,0 +1,76 @@
+//! Nodes whose machines do not answer others: their replicas start elsewhere before the lease has expired.
+
+use icefield_cluster::state::RELAYED;
+use icefield_spec::Spec;
+
+use crate::declare::{name, singleton, spec, web};
+use crate::world::World;
+
+fn world(spec: &Spec) -> World {
+    let mut world = World::settled(spec);
+    world.state.commands = RELAYED;
+    world
+}
+
+fn cut(world: &mut World, node: &str) {
+    world.agents.get_mut(node).unwrap().connected = false;
+    world.run(100);
+    world.seen.set_unreachable(&name(node), world.time(), world.time());
+    world.run(100);
+}
+
+#[test]
+fn replicas_leave_at_once_and_for_good_when_the_lease_expires() {
+    let mut world = world(&web(3, "v1", 3));
+    cut(&mut world, "n1");
+    assert_eq!((world.state.placed.on_node("n1").count(), world.placed()), (0, 3));
+    assert!(!world.state.nodes["n1"].lost);
+    assert_eq!(world.state.node_plan(&name("n1")), None, "the node must not hear of it yet");
+    world.until(2_000, |world| world.state.nodes["n1"].lost);
+    assert!(world.state.unreachable.is_empty());
+    assert!(world.state.node_plan(&name("n1")).unwrap().plan.replicas.is_empty());
+}
+
+#[test]
+fn a_node_that_returns_within_its_lease_keeps_its_processes_also_under_a_new_leader() {
+    for changes_leader in [false, true] {
+        let mut world = world(&web(3, "v1", 3));
+        let (placement, hash) = (world.state.placed.placement().clone(), world.state.nodes["n1"].hash);
+        cut(&mut world, "n1");
+        assert_ne!(*world.state.placed.placement(), placement);
+        if changes_leader {
+            world.change_leader();
+        }
+        world.agents.get_mut("n1").unwrap().connected = true;
+        for _ in 0..20 {
+            world.run(50);
+            assert_eq!(world.agents["n1"].processes.len(), 1, "its replica was stopped");
+        }
+        assert_eq!((world.state.placed.placement(), world.state.nodes["n1"].hash), (&placement, hash));
+        assert!(world.state.unreachable.is_empty() && !world.state.nodes["n1"].lost);
+    }
+}
+
+#[test]
+fn a_singleton_keeps_its_lease() {
+    let mut world = world(&spec(3, &[("one", singleton("v1", 1))]));
+    let holder = world.node_of("one/0").unwrap();
+    cut(&mut world, holder.as_str());
+    assert_eq!(world.node_of("one/0"), Some(holder.clone()));
+    world.until(10_000, |world| world.node_of("one/0").is_some_and(|node| node != holder) && world.healthy("one") == 1);
+}
+
+#[test]
+fn nothing_moves_if_many_are_unreachable_together() {
+    let mut world = world(&web(3, "v1", 3));
+    let placement = world.state.placed.placement().clone();
+    for node in ["n1", "n2"] {
+        world.agents.get_mut(node).unwrap().connected = false;
+    }
+    world.run(100);
+    for node in ["n1", "n2"] {
+        world.seen.set_unreachable(&name(node), world.time(), world.time());
+    }
+    world.run(2_000);
+    assert_eq!(*world.state.placed.placement(), placement);
+}

@@ -1,0 +1,52 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+/// Lets handshakes begin only as fast as their runtime gets through its other work.
+///
+/// Thousands of handshakes at once would all take so long that their clients give up, and none would succeed. A client that is
+/// refused here has cost no cryptography, and tries again later.
+#[derive(Debug)]
+pub(crate) struct HandshakeTurns {
+    turns: Semaphore,
+    waiting: AtomicUsize,
+}
+
+/// Counts a connection as waiting until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl HandshakeTurns {
+    /// The handshakes that begin in one round of the runtime's tasks.
+    const AT_ONCE: usize = 2;
+    /// The most connections that wait, and the longest wait. Clients give a connection two seconds.
+    const WAITING: usize = 1_024;
+    const LONGEST: Duration = Duration::from_millis(500);
+
+    pub(crate) const fn new() -> Self {
+        Self { turns: Semaphore::const_new(Self::AT_ONCE), waiting: AtomicUsize::new(0) }
+    }
+
+    /// Waits for the turn of a handshake. Returns false if it is refused.
+    pub(crate) async fn wait(&self) -> bool {
+        let is_full = self.waiting.fetch_add(1, Ordering::Relaxed) >= Self::WAITING;
+        let _waiting = Waiting(&self.waiting);
+        if is_full {
+            return false;
+        }
+        let began = Instant::now();
+        let turn = self.turns.acquire().await;
+        if began.elapsed() > Self::LONGEST {
+            return false;
+        }
+        tokio::task::yield_now().await;
+        turn.is_ok()
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,184 @@
+//! The table of endpoints that this server's agents watch: computed on the leader, and copied from it elsewhere.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use icefield_api::operations::WatchEndpoints;
+use icefield_api::{EndpointNews, EndpointWatch};
+use icefield_client::Client;
+use icefield_cluster::{EndpointTable, State, view};
+use icefield_raft::{Leader, Member, blocking};
+use icefield_spec::{Millis, ServiceName};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::waiters::Waiters;
+use super::{lock, rest_after};
+use crate::http::{App, Failure};
+
+/// The table, and the requests that wait for its changes.
+#[derive(Default)]
+pub(crate) struct EndpointFeed {
+    /// `None` until somebody has asked for it, and the leader has answered.
+    table: watch::Sender<Option<EndpointTable>>,
+    /// The services that were asked for, each with the time of the last request.
+    wanted: Mutex<HashMap<ServiceName, Instant>>,
+    /// Notified when a request needs something that the table lacks.
+    lacking: Notify,
+    waiters: Waiters<EndpointTable>,
+}
+
+/// The longest wait of a request, and the time for which its services are kept after it began.
+const LONGEST: Millis = Millis::new(60_000);
+const KEPT: Duration = Duration::from_secs(120);
+/// The most answers a second that changes may cause. The more agents they concern, the less often they are sent.
+const ANSWERS: f64 = 1_000.0;
+/// The shortest time between two updates. Changes within it are sent together.
+const APART: Duration = Duration::from_millis(10);
+
+impl EndpointFeed {
+    /// Waits until the table has news for `watch`, but no longer than that says.
+    pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<EndpointNews, Failure> {
+        self.want(&*app.group.state().await, &mut watch);
+        let watch = Arc::new(watch);
+        let own = Arc::clone(&watch);
+        let mut waiter = self.waiters.add(move |table| table.has_news(&own));
+        if !self.table.borrow().as_ref().is_some_and(|table| table.has_news(&watch)) {
+            let mut ends = app.ends.clone();
+            tokio::select! {
+                _ = timeout(watch.wait.min(LONGEST).duration(), waiter.woken()) => {}
+                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(Failure::ending()),
+            }
+        }
+        let table = self.table.borrow().clone().ok_or_else(|| Failure::leaderless(&app.peer_reports.silent()))?;
+        Ok(app.compute_limit.run(|| table.news(&watch)).await)
+    }
+
+    /// Has the table keep the services of `watch`. Names that a client has made up are dropped.
+    fn want(&self, state: &State, watch: &mut EndpointWatch) {
+        let table = self.table.borrow();
+        let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
+        watch.services.retain(|service, _| state.services.contains_key(service) || is_listed(service));
+        let (mut wanted, now) = (lock(&self.wanted), Instant::now());
+        let mut is_new = false;
+        for service in watch.services.keys() {
+            is_new |= wanted.insert(service.clone(), now).is_none();
+        }
+        if table.as_ref().is_none_or(|table| is_new && table.is_on_demand()) {
+            self.lacking.notify_one();
+        }
+    }
+
+    /// Returns the services that requests have asked for lately, and drops the others from `table`.
+    fn still_wanted(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
+        let mut wanted = lock(&self.wanted);
+        wanted.retain(|_, asked| asked.elapsed() < KEPT);
+        if !table.is_on_demand() {
+            return table.names().clone();
+        }
+        table.retain(|service| wanted.contains_key(service));
+        wanted.keys().filter(|service| table.names().contains(*service)).cloned().collect()
+    }
+
+    async fn publish(&self, table: &EndpointTable) {
+        if self.table.borrow().as_ref().is_some_and(|before| table.is_copy_of(before)) {
+            return;
+        }
+        let began = Instant::now();
+        self.table.send_replace(Some(table.clone()));
+        let woken = self.waiters.wake(table);
+        tokio::join!(rest_after(began.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / ANSWERS)));
+    }
+}
+
+/// Keeps the table up to date from the first request on; never returns.
+pub(super) async fn keep(app: Arc<App>) {
+    app.relay.endpoints.lacking.notified().await;
+    let mut leaders = app.group.leader();
+    loop {
+        let leader = leaders.borrow_and_update().clone();
+        let table = app.relay.endpoints.table.borrow().clone().unwrap_or_default();
+        let keep = async {
+            match &leader {
+                Leader::Me(_) => compute(&app, table).await,
+                Leader::Other(member) => copy(&app, member, table).await,
+                Leader::Nobody => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = keep => sleep(APART).await,
+            changed = async { leaders.wait_for(|now| *now != leader).await.is_ok() } => if !changed { return },
+        }
+    }
+}
+
+/// Follows the leader's table.
+async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
+    let feed = &app.relay.endpoints;
+    let client = Client::over(app.http.clone(), [leader.api.clone()]);
+    loop {
+        let wanted = feed.still_wanted(&mut table);
+        let watch = EndpointWatch { wait: Millis::new(30_000), ..table.watch(wanted) };
+        tokio::select! {
+            news = client.call(WatchEndpoints, [], &watch) => match news {
+                Ok(news) => {
+                    table.apply(news);
+                    feed.publish(&table).await;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "the leader sends no endpoints");
+                    sleep(Duration::from_millis(200)).await;
+                }
+            },
+            // The pause gathers the services of many agents into one request.
+            () = async { feed.lacking.notified().await; sleep(APART * 2).await } => {}
+        }
+    }
+}
+
+/// Computes the table while this server leads. Returns if it no longer does.
+async fn compute(app: &Arc<App>, mut table: EndpointTable) {
+    let feed = &app.relay.endpoints;
+    app.cataloguer.hear().await;
+    let (mut changes, mut observation_changes) = (app.group.changes(), app.leading.observation_changes());
+    let mut before: Option<Arc<State>> = None;
+    loop {
+        changes.borrow_and_update();
+        observation_changes.borrow_and_update();
+        let (state, began) = (app.group.state().await, Instant::now());
+        let changed =
+            app.leading.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
+        let Ok(changed) = changed.await.map(|changed| changed.filter(|_| before.is_some())) else { return };
+        if before.as_ref().is_none_or(|before| before.basis != state.basis) {
+            table.set_directory(&state);
+        }
+        let is_due = |table: &EndpointTable, service: &ServiceName| {
+            table.get(service).is_none() || changed.as_ref().is_none_or(|changed| changed.contains(service))
+        };
+        let due: Vec<_> = feed.still_wanted(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
+        // The observations are locked for a few services at a time, so that heartbeats get their turn.
+        for some in due.chunks(16) {
+            let (some, state, seen) = (some.to_vec(), Arc::clone(&state), app.leading.hold().await);
+            let lists = move || {
+                let seen = seen.as_ref()?;
+                Some(
+                    some.into_iter()
+                        .map(|service| (view::endpoints(&state, seen, &service), service))
+                        .collect::<Vec<_>>(),
+                )
+            };
+            let Ok(Some(lists)) = blocking(lists).await else { return };
+            lists.into_iter().for_each(|(endpoints, service)| table.set(service, endpoints));
+        }
+        before = Some(state);
+        let took = began.elapsed();
+        feed.publish(&table).await;
+        sleep(took.clamp(APART, Duration::from_secs(1))).await;
+        tokio::select! {
+            _ = changes.changed() => {}
+            _ = observation_changes.changed() => {}
+            () = feed.lacking.notified() => {}
+        }
+    }
+}

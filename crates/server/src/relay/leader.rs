@@ -1,0 +1,142 @@
+//! The leader's answers to the messages of agents.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use icefield_api::{ErrorCode, HeartbeatReply, NodeAnswer, NodeMessage, NodeSample, RelayAnswer, RelayBatch};
+use icefield_cluster::observe::{Observations, is_removed};
+use icefield_cluster::reconcile::{Config, every, lease};
+use icefield_cluster::{Command, State, view};
+use icefield_plan::GenerationNumber;
+use icefield_spec::{Name, Revision, Timestamp};
+
+use crate::http::{App, Failure, blocking, settle, take_sample};
+use crate::leading::Promise;
+
+/// The largest batch that is handled without another thread.
+const SMALL: usize = 8;
+
+/// Answers a batch. It needs the observations only once, so it waits for at most one decision of the leader. Its registrations share
+/// an entry of the log, and its promises a confirmation.
+///
+/// # Errors
+/// This server does not lead.
+pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayAnswer, Failure> {
+    let RelayBatch { vouching, messages } = batch;
+    let mut seen = app.leading.hold().await;
+    let state = app.group.state().await;
+    let intake = Intake {
+        config: app.leading.config(&state),
+        state,
+        session: vouching.as_ref().map(|vouching| vouching.session),
+        servers: app.roster.borrow().as_ref().map(|roster| roster.revision),
+        now: app.clock.now(),
+    };
+    let (is_small, leading) = (messages.len() <= SMALL, Arc::clone(&app.leading));
+    let take = move || {
+        let seen = seen.as_mut()?;
+        let continues = vouching.is_some_and(|vouching| seen.renew_session(&vouching, intake.now));
+        let taken: Vec<_> =
+            messages.into_iter().map(|(node, message)| (intake.take(seen, &node, message), node)).collect();
+        leading.publish(seen);
+        Some((continues, taken))
+    };
+    let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(Failure::not_leader)?;
+    let answers = taken.into_iter().map(|(taken, node)| async move {
+        let answer = async { complete(app, &node, taken?).await };
+        answer.await.unwrap_or_else(|failure| NodeAnswer::Refused(failure.into_body()))
+    });
+    Ok(RelayAnswer { answers: join_all(answers).await, continues })
+}
+
+/// The facts that all messages of a batch are judged by.
+struct Intake {
+    state: Arc<State>,
+    config: Config,
+    session: Option<u64>,
+    servers: Option<Revision>,
+    now: Timestamp,
+}
+
+/// The work that is left for a message once the observations have it.
+enum Remainder {
+    Nothing(NodeAnswer),
+    /// A heartbeat whose node has to be registered, or needs a promise for its singletons.
+    Agreement(Box<HeartbeatReply>, Option<Box<Command>>),
+    Sample(Box<NodeSample>),
+}
+
+impl Intake {
+    fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, Failure> {
+        let Self { state, config, now, .. } = self;
+        let (is_known, is_quiet, registration) = match message {
+            NodeMessage::Sample(sample) => return Ok(Remainder::Sample(sample)),
+            NodeMessage::Report(heartbeat) => {
+                self.admit(seen, node, heartbeat.started)?;
+                (true, false, seen.take_report(state, node, *heartbeat, *now))
+            }
+            NodeMessage::Alive(alive) => {
+                self.admit(seen, node, alive.started)?;
+                (seen.alive(node, &alive, *now), alive.quiet, None)
+            }
+        };
+        let (record, known) =
+            (state.nodes.get(node), seen.known_endpoints(node).filter(|_| is_known).unwrap_or_default());
+        let reply = Box::new(HeartbeatReply {
+            generation: record.map_or(GenerationNumber::NONE, |record| record.generation),
+            every: every(seen, config),
+            lease: lease(seen, config, node.as_str(), *now),
+            fence: None,
+            unknown: !is_known,
+            endpoints: view::changed_endpoints(state, seen, node, &known),
+            trust: state.trust.mark,
+            servers: self.servers,
+            watch: seen.watched_by(state, node),
+        });
+        if registration.is_some() || state.has_singletons(node.as_str()) {
+            return Ok(Remainder::Agreement(reply, registration.map(Box::new)));
+        }
+        // The leases of a small fleet are too short for the detour.
+        let is_large = reply.every > config.heartbeat;
+        let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
+        Ok(Remainder::Nothing(match self.session.filter(|_| is_large && is_calm && seen.is_settled(node)) {
+            Some(session) => {
+                seen.vouch(node, session);
+                NodeAnswer::Vouched(reply)
+            }
+            None => NodeAnswer::Heard(reply),
+        }))
+    }
+
+    /// Refuses the agent of a removed node, and one that another has replaced.
+    fn admit(&self, seen: &mut Observations, node: &Name, started: Timestamp) -> Result<(), Failure> {
+        let message = if is_removed(&self.state, node, started) {
+            format!("node {node} was removed; start its agent anew to have it join again")
+        } else if seen.is_replaced(node, started, self.now) {
+            format!(
+                "another agent, which came later, runs as node {node}; end one of them, and let its machine join under a name of its own"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(ErrorCode::Conflict, message))
+    }
+}
+
+async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeAnswer, Failure> {
+    let (mut reply, registration) = match remainder {
+        Remainder::Nothing(answer) => return Ok(answer),
+        Remainder::Sample(sample) => return Ok(NodeAnswer::Sampled(take_sample(app, node, *sample).await)),
+        Remainder::Agreement(reply, registration) => (reply, registration),
+    };
+    if let Some(command) = registration {
+        settle(app.group.propose(*command).await?)?;
+    }
+    if app.group.state().await.has_singletons(node.as_str()) {
+        Promise { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leading.promise(node).await?;
+    }
+    // A promise counts only for the generation that is the newest after it.
+    reply.generation =
+        app.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
+    Ok(NodeAnswer::Heard(reply))
+}

@@ -1,0 +1,186 @@
+//! A server's part between its agents and the leader.
+//!
+//! An agent keeps one connection to any server. That server answers what it can by itself: plans from its copy of the state,
+//! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`vouched`).
+//! The rest goes to the leader in batches (`queue`), which `leader` answers. The leader's own agents take the same way.
+
+mod endpoints;
+mod leader;
+mod queue;
+mod vouched;
+mod waiters;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use icefield_api::operations::Relay as PassOn;
+use icefield_api::{Alive, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch};
+use icefield_client::Client;
+use icefield_cluster::State;
+use icefield_raft::Leader;
+use icefield_spec::Name;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+pub(crate) use self::endpoints::EndpointFeed;
+pub(crate) use self::leader::answer;
+use self::queue::{MessageQueue, Pending};
+use self::vouched::VouchedNodes;
+use self::waiters::Waiters;
+use crate::http::{App, Failure};
+
+/// The requests of this server's agents that wait for the leader or for a change.
+#[derive(Default)]
+pub(crate) struct Relay {
+    /// The confirmations of reports. They have batches of their own, so that leases never wait behind registrations.
+    leases: MessageQueue,
+    /// The reports and the samples.
+    reports: MessageQueue,
+    vouched: Mutex<VouchedNodes>,
+    /// The requests for plans.
+    pub(crate) plans: Waiters<State>,
+    pub(crate) endpoints: EndpointFeed,
+}
+
+/// The time between two batches while this server vouches for nodes.
+const VOUCH_EVERY: Duration = Duration::from_millis(100);
+/// The pause after a batch has failed.
+const PAUSE: Duration = Duration::from_millis(20);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Relay {
+    /// Starts the tasks. Those whose work grows with the fleet run on `crowd`.
+    pub(crate) fn start(app: &Arc<App>, tasks: &mut JoinSet<()>, crowd: &Handle) {
+        tasks.spawn(pass_on_leases(Arc::clone(app)));
+        tasks.spawn_on(pass_on_reports(Arc::clone(app)), crowd);
+        tasks.spawn_on(announce_plans(Arc::clone(app)), crowd);
+        tasks.spawn_on(endpoints::keep(Arc::clone(app)), crowd);
+    }
+
+    /// Returns the leader's answer to a message of `bytes` bytes.
+    pub(crate) async fn pass_on(&self, node: Name, message: NodeMessage, bytes: usize) -> Result<NodeAnswer, Failure> {
+        let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
+        match queue.push(node, message, bytes)?.await.map_err(|_| Failure::ending())?? {
+            NodeAnswer::Refused(refusal) => Err(refusal.into()),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Answers a heartbeat without the leader, if this server vouches for the node and nothing has changed.
+    pub(crate) async fn own_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
+        let state = app.group.state().await;
+        let record = state.nodes.get(node).filter(|record| record.started == alive.started && !record.lost)?;
+        if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
+            return None;
+        }
+        let reply = lock(&self.vouched).hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
+        let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
+        Some(HeartbeatReply {
+            generation: reply.generation.max(record.generation),
+            trust: state.trust.mark,
+            servers,
+            ..reply
+        })
+    }
+}
+
+async fn pass_on_leases(app: Arc<App>) {
+    let Relay { leases, vouched, .. } = &app.relay;
+    loop {
+        if lock(vouched).is_empty() {
+            leases.filled().await;
+        } else {
+            // A batch without messages is due too, because it renews the leases of the vouched nodes.
+            let _ = timeout(VOUCH_EVERY, leases.filled()).await;
+        }
+        let leader = app.group.leader().borrow().clone();
+        let (messages, pending) = leases.take();
+        let confirmed: Vec<_> =
+            messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
+        let mut batch = RelayBatch { vouching: Some(lock(vouched).statement(Instant::now())), messages };
+        let answer = send(&app, &leader, &mut batch).await;
+        match &answer {
+            Ok(answer) => lock(vouched).accept(leader, confirmed, answer, Instant::now()),
+            Err(_) => *lock(vouched) = VouchedNodes::default(),
+        }
+        finish(&app, leases, batch, pending, answer).await;
+    }
+}
+
+async fn pass_on_reports(app: Arc<App>) {
+    let reports = &app.relay.reports;
+    loop {
+        reports.filled().await;
+        let leader = app.group.leader().borrow().clone();
+        let (messages, pending) = reports.take();
+        let mut batch = RelayBatch { vouching: None, messages };
+        let answer = send(&app, &leader, &mut batch).await;
+        finish(&app, reports, batch, pending, answer).await;
+    }
+}
+
+/// Gives the agents their answers. After a failure, their messages wait for the next leader, but not for long.
+async fn finish(
+    app: &App,
+    queue: &MessageQueue,
+    batch: RelayBatch,
+    pending: Vec<Pending>,
+    answer: Result<RelayAnswer, Failure>,
+) {
+    match answer {
+        Ok(RelayAnswer { answers, .. }) => {
+            pending.into_iter().zip(answers).for_each(|(one, answer)| one.answer(Ok(answer)))
+        }
+        Err(_) => {
+            let failure = || Failure::leaderless(&app.peer_reports.silent());
+            queue.put_back(batch.messages, pending, app.timings.leader_timeout, failure);
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Has the leader answer a batch. If that is this server, the messages are taken out of the batch.
+async fn send(app: &Arc<App>, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayAnswer, Failure> {
+    let mut leaders = app.group.leader();
+    let answer = async {
+        match leader {
+            Leader::Me(_) => answer(app, std::mem::take(batch)).await,
+            Leader::Other(member) => {
+                let client = Client::over(app.http.clone(), [member.api.clone()]);
+                client.call(PassOn, [], batch).await.map_err(|error| {
+                    tracing::debug!(%error, "the leader has not taken the messages of agents");
+                    Failure::not_leader()
+                })
+            }
+            Leader::Nobody => Err(Failure::not_leader()),
+        }
+    };
+    tokio::select! {
+        answer = answer => answer,
+        // A leader that was replaced may be stuck.
+        () = async { drop(leaders.wait_for(|now| now != leader).await) } => Err(Failure::not_leader()),
+    }
+}
+
+/// Wakes the requests whose plans have changed.
+async fn announce_plans(app: Arc<App>) {
+    let mut changes = app.group.changes();
+    while changes.changed().await.is_ok() {
+        let state = app.group.state().await;
+        let began = Instant::now();
+        app.relay.plans.wake(&state);
+        drop(state);
+        rest_after(began.elapsed()).await;
+    }
+}
+
+/// Waits so long that work which takes `took` uses a fifth of the time. Changes within the pause are handled together.
+async fn rest_after(took: Duration) {
+    if took > Duration::from_micros(500) {
+        sleep(took * 4).await;
+    }
+}

@@ -1,0 +1,137 @@
+use std::collections::{HashMap, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use icefield_api::{NodeAnswer, NodeMessage};
+use icefield_spec::Name;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use super::lock;
+use crate::http::Failure;
+
+/// Messages that wait for the next batch. Those that come while one is under way share the next, so the leader's speed sets the rate.
+#[derive(Default)]
+pub(super) struct MessageQueue {
+    content: Mutex<QueueContent>,
+    filled: Notify,
+}
+
+#[derive(Default)]
+struct QueueContent {
+    messages: VecDeque<((Name, NodeMessage), Pending)>,
+    bytes: usize,
+    /// The number of each node's messages.
+    counts: HashMap<Name, usize>,
+}
+
+/// An agent's request that waits for the leader's answer.
+pub(super) struct Pending {
+    pub(super) since: Instant,
+    bytes: usize,
+    answer: oneshot::Sender<Result<NodeAnswer, Failure>>,
+}
+
+impl Pending {
+    pub(super) fn answer(self, answer: Result<NodeAnswer, Failure>) {
+        // The agent may have given up.
+        drop(self.answer.send(answer));
+    }
+}
+
+impl QueueContent {
+    fn count(&mut self, node: &Name, pending: &Pending) {
+        self.bytes += pending.bytes;
+        *self.counts.entry(node.clone()).or_default() += 1;
+    }
+
+    fn pop(&mut self) -> Option<((Name, NodeMessage), Pending)> {
+        let (message, pending) = self.messages.pop_front()?;
+        self.bytes -= pending.bytes;
+        match self.counts.get_mut(&message.0) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.counts.remove(&message.0)),
+        }
+        Some((message, pending))
+    }
+}
+
+impl MessageQueue {
+    /// The most messages of one node, and the most bytes of all.
+    const OF_NODE: usize = 4;
+    const BYTES: usize = 128 << 20;
+    /// The wait of the oldest message from which new ones are refused. Agents would give up before the answer came.
+    const LONGEST: Duration = Duration::from_secs(1);
+    /// The most messages of a batch, and its size in bytes. A larger message goes alone.
+    const BATCH: (usize, usize) = (1_024, 1 << 20);
+
+    /// Adds a message of `bytes` bytes, or refuses it if too much is waiting. Samples are refused first.
+    pub(super) fn push(
+        &self,
+        node: Name,
+        message: NodeMessage,
+        bytes: usize,
+    ) -> Result<oneshot::Receiver<Result<NodeAnswer, Failure>>, Failure> {
+        let mut content = lock(&self.content);
+        let longest = if matches!(message, NodeMessage::Sample(_)) { Self::LONGEST / 4 } else { Self::LONGEST };
+        let is_long = content.messages.len() >= Self::BATCH.0 / 4
+            && content.messages.front().is_some_and(|(_, oldest)| oldest.since.elapsed() > longest);
+        if is_long || content.bytes + bytes > Self::BYTES || content.counts.get(&node) >= Some(&Self::OF_NODE) {
+            return Err(Failure::overloaded(format!(
+                "{} messages of agents wait for the leader",
+                content.messages.len()
+            )));
+        }
+        let (answer, answered) = oneshot::channel();
+        let pending = Pending { since: Instant::now(), bytes, answer };
+        content.count(&node, &pending);
+        content.messages.push_back(((node, message), pending));
+        self.filled.notify_one();
+        Ok(answered)
+    }
+
+    /// Waits until there is a message.
+    pub(super) async fn filled(&self) {
+        while lock(&self.content).messages.is_empty() {
+            self.filled.notified().await;
+        }
+    }
+
+    /// Takes the next batch, without the messages of agents that have given up.
+    pub(super) fn take(&self) -> (Vec<(Name, NodeMessage)>, Vec<Pending>) {
+        let mut content = lock(&self.content);
+        let (mut messages, mut all, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while content.messages.front().is_some_and(|(_, next)| all.is_empty() || bytes + next.bytes <= Self::BATCH.1)
+            && all.len() < Self::BATCH.0
+            && let Some((message, pending)) = content.pop()
+        {
+            if !pending.answer.is_closed() {
+                bytes += pending.bytes;
+                messages.push(message);
+                all.push(pending);
+            }
+        }
+        (messages, all)
+    }
+
+    /// Returns a failed batch to the front of the queue. Requests that have waited for `patience`, or whose messages are used up, get
+    /// the `failure`.
+    pub(super) fn put_back(
+        &self,
+        mut messages: Vec<(Name, NodeMessage)>,
+        all: Vec<Pending>,
+        patience: Duration,
+        failure: impl Fn() -> Failure,
+    ) {
+        let mut content = lock(&self.content);
+        for pending in all.into_iter().rev() {
+            match messages.pop().filter(|_| pending.since.elapsed() < patience) {
+                Some(message) => {
+                    content.count(&message.0, &pending);
+                    content.messages.push_front((message, pending));
+                }
+                None => pending.answer(Err(failure())),
+            }
+        }
+    }
+}

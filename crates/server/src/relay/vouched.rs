@@ -1,0 +1,139 @@
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use icefield_api::{Alive, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, Vouching, WatchedNode};
+use icefield_client::jitter;
+use icefield_plan::GenerationNumber;
+use icefield_raft::Leader;
+use icefield_spec::{Millis, Name};
+use tokio::time::Instant;
+
+/// The nodes whose heartbeats this server answers by itself, as long as they only confirm their last report.
+///
+/// The leader counts them as alive with every batch. So a node stays here until a batch has named it as overdue.
+pub(super) struct VouchedNodes {
+    session: u64,
+    /// The leader that has answered the last batch, and the time of that.
+    accepted: Option<(Leader, Instant)>,
+    /// The time between heartbeats and the lease, from the leader's last answer.
+    every: Millis,
+    lease: Millis,
+    nodes: HashMap<Name, VouchedNode>,
+    /// The time of the last search for overdue nodes.
+    checked: Option<Instant>,
+}
+
+struct VouchedNode {
+    alive: Alive,
+    heard: Instant,
+    /// The time from which the leader is asked again.
+    until: Instant,
+    generation: GenerationNumber,
+    watch: Option<WatchedNode>,
+}
+
+impl Default for VouchedNodes {
+    fn default() -> Self {
+        let session = RandomState::new().hash_one(0);
+        Self {
+            session,
+            accepted: None,
+            every: Millis::default(),
+            lease: Millis::default(),
+            nodes: HashMap::new(),
+            checked: None,
+        }
+    }
+}
+
+impl VouchedNodes {
+    /// The delay after which a heartbeat is overdue.
+    const LATE: Duration = Duration::from_millis(300);
+    /// The longest time for which the leader's answer is used.
+    const REFRESH: Duration = Duration::from_secs(300);
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
+    /// Notes a heartbeat and returns its answer, if it needs no other one by `leader`.
+    pub(super) fn hear(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
+        // The agents of a server that cannot reach the leader must learn that in time to find another one.
+        self.accepted.as_ref().filter(|(by, at)| by == leader && now - *at < self.lease.duration() / 8)?;
+        let vouched = self.nodes.get_mut(node).filter(|vouched| vouched.alive == *alive && now < vouched.until)?;
+        vouched.heard = now;
+        Some(HeartbeatReply {
+            generation: vouched.generation,
+            every: self.every,
+            lease: self.lease,
+            fence: None,
+            unknown: false,
+            endpoints: BTreeMap::new(),
+            trust: None,
+            servers: None,
+            watch: vouched.watch.clone(),
+        })
+    }
+
+    /// Returns the statement for the next batch, and stops vouching for the nodes that it names.
+    pub(super) fn statement(&mut self, now: Instant) -> Vouching {
+        let allowed = self.every.duration() + Self::LATE;
+        let mut overdue = Vec::new();
+        if self.checked.is_none_or(|checked| now - checked >= super::VOUCH_EVERY) {
+            self.checked = Some(now);
+            let late = self.nodes.extract_if(|_, vouched| now - vouched.heard > allowed);
+            overdue.extend(late.map(|(node, vouched)| (node, Millis::from(now - vouched.heard))));
+        }
+        Vouching { session: self.session, heard_within: (allowed + super::VOUCH_EVERY).into(), overdue }
+    }
+
+    /// Takes the answer of `leader` to a batch with these messages, each with the time of its arrival.
+    pub(super) fn accept(
+        &mut self,
+        leader: Leader,
+        sent: Vec<((Name, NodeMessage), Instant)>,
+        answer: &RelayAnswer,
+        now: Instant,
+    ) {
+        if !answer.continues {
+            self.nodes.clear();
+        }
+        self.accepted = Some((leader, now));
+        for (((node, message), heard), answer) in sent.into_iter().zip(&answer.answers) {
+            match (message, answer) {
+                (NodeMessage::Alive(alive), NodeAnswer::Vouched(reply)) => {
+                    (self.every, self.lease) = (self.every.max(reply.every), reply.lease);
+                    let (until, watch) = (now + jitter(Self::REFRESH), reply.watch.clone());
+                    self.nodes.insert(node, VouchedNode { alive, heard, until, generation: reply.generation, watch });
+                }
+                _ => self.nodes.get_mut(&node).into_iter().for_each(|vouched| vouched.until = now),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn only_an_unchanged_node_is_answered_and_only_while_the_same_leader_takes_batches() {
+        let (node, alive) = (Name::new("n1").unwrap(), Alive::new(Timestamp::from_millis(1), 3));
+        let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
+        let answer =
+            RelayAnswer { answers: vec![NodeAnswer::Vouched(serde_json::from_str(reply).unwrap())], continues: true };
+        let (mut vouched, start) = (VouchedNodes::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        vouched.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &answer, start);
+        assert_eq!(vouched.hear(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
+        assert_eq!(vouched.hear(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
+        assert_eq!(vouched.hear(&node, &alive, &Leader::Me(2), at(1)), None);
+        assert_eq!(vouched.hear(&node, &alive, &Leader::Me(1), at(5)), None, "the leader has been silent");
+        assert_eq!(vouched.statement(at(11)).overdue, []);
+        assert_eq!(vouched.statement(at(12)).overdue, [(node, Millis::new(11_000))]);
+        assert!(vouched.is_empty());
+    }
+}

@@ -1,0 +1,72 @@
+//! Agents that are connected to a follower.
+
+use std::time::{Duration, Instant};
+
+use icefield_api::operations::WatchEndpoints;
+use icefield_api::{Alive, EndpointWatch, Heartbeat, NodeState};
+use icefield_client::Client;
+use icefield_plan::GenerationNumber;
+use icefield_spec::{Millis, Name};
+
+use crate::harness::{Group, heartbeat, request, two_replicas_placed};
+
+/// Returns a client that keeps to a follower, once all servers answer agents themselves.
+fn follower(group: &Group) -> Client {
+    let client = group.client_of((group.leader() + 1) % 3).staying();
+    let began = Instant::now();
+    while group
+        .block_on(client.call(
+            WatchEndpoints,
+            [],
+            &EndpointWatch { wait: Millis::new(1_000), ..EndpointWatch::default() },
+        ))
+        .is_err()
+    {
+        assert!(began.elapsed() < Duration::from_secs(20), "the follower has no endpoints");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    client
+}
+
+#[test]
+fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
+    let group = Group::start(3);
+    let (client, node) = (follower(&group), Name::new("n1").unwrap());
+    group.block_on(async {
+        two_replicas_placed(&group).await;
+        let plan =
+            async |after, known| client.traced_plan(&node, (after, known), Duration::from_millis(300)).await.unwrap();
+        let whole = group.client().node_plan(&node, None, Duration::ZERO).await.unwrap().unwrap();
+        let before = GenerationNumber::new(whole.number.get() - 1);
+        let (short, _) = plan(before, whole.known_units()).await.unwrap();
+        assert!(short.plan.units.is_empty() && !whole.plan.units.is_empty());
+        assert_eq!(short.completed(&whole).as_ref(), Some(&whole));
+        assert_eq!(plan(whole.number, String::new()).await, None);
+    });
+}
+
+#[test]
+fn a_follower_keeps_the_lease_of_a_quiet_node_in_a_large_fleet_and_says_when_it_is_overdue() {
+    let mut group = Group::start(3);
+    for at in 0..3 {
+        group.end(at);
+        // So one node counts as a large fleet, with a heartbeat each second and a lease of three.
+        group.configs[at].cluster.heartbeats_per_second = 1;
+        group.restart(at);
+    }
+    let (client, node) = (follower(&group), Name::new("n1").unwrap());
+    group.block_on(async {
+        group.client().apply(&request(0)).await.unwrap();
+        let report: Heartbeat = heartbeat();
+        let alive = Alive { quiet: true, ..Alive::new(report.started, report.number) };
+        client.heartbeat(&node, &report).await.unwrap();
+        for _ in 0..6 {
+            let reply = client.alive(&node, &alive).await.unwrap();
+            assert_eq!((reply.every, reply.unknown), (Millis::new(1_000), false));
+            tokio::time::sleep(Duration::from_millis(800)).await;
+        }
+        let events = group.client().events(None, Duration::ZERO).await.unwrap().events;
+        assert!(!events.iter().any(|event| event.message.starts_with("lost")), "{events:?}");
+    });
+    group.wait_for(|status| status.nodes.iter().any(|known| known.name == node && known.state == NodeState::Lost));
+}
