@@ -206,7 +206,7 @@ impl Server {
 
     /// Returns a node's newest generation.
     pub(crate) async fn plan(&self, node: &Name) -> Result<Option<Generation>, Refusal> {
-        Ok(self.read().await?.node_plan(node))
+        Ok(self.read().await?.offered_plan(node))
     }
 
     /// Returns the values of the secrets that a node's plan names, by version number. They are not encrypted here.

@@ -6,13 +6,17 @@ use icefield_spec::{Bytes, Cpu, FleetNode, Machine, Name, Revision};
 use super::State;
 
 impl State {
-    /// Returns the newest generation of `node`; `None` if no spec has declared the node since it registered, and while it
-    /// is evacuated.
+    /// Returns the newest generation of `node`; `None` if no spec has declared the node since it registered.
     ///
     /// The plan is not stored: it is computed from the rest of the state.
     pub fn node_plan(&self, node: &Name) -> Option<Generation> {
-        let record = self.nodes.get(node).filter(|_| !self.unreachable.contains_key(node))?;
+        let record = self.nodes.get(node)?;
         Some(Generation { number: record.generation, hash: record.hash?, plan: self.plan(node)? })
+    }
+
+    /// Returns the generation that the agent of `node` gets: the newest one, but none while the node is evacuated.
+    pub fn offered_plan(&self, node: &Name) -> Option<Generation> {
+        self.node_plan(node).filter(|_| !self.unreachable.contains_key(node))
     }
 
     /// Starts a new generation for each of `nodes` whose plan has changed.

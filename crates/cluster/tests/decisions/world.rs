@@ -150,7 +150,7 @@ impl World {
                 }
             };
             let fence = promise(&self.state, &mut self.seen, &self.config, node, now);
-            agent.hear(sent, known, fence, self.state.node_plan(node), self.now);
+            agent.hear(sent, known, fence, self.state.offered_plan(node), self.now);
         }
         for command in commands {
             self.propose(command);

@@ -119,8 +119,10 @@ pub(crate) async fn plan(
     // The state is read in the turn, so that a queue of requests does not keep old copies of it.
     let turn = app.compute_limit.turn().await;
     let read = Read::after_wait(&app, watch.stale).await;
-    let mut generation =
-        read.state.node_plan(&node).ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))?;
+    let mut generation = read
+        .state
+        .offered_plan(&node)
+        .ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))?;
     generation.leave_out(known.unwrap_or_default());
     let answer = read
         .answer(generation)
