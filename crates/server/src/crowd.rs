@@ -2,8 +2,8 @@ use std::io;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// The threads that serve agents and users. Raft and the leader's loop keep the server's first runtime for themselves, so no number
-/// of requests can make them wait.
+/// The threads that serve agents and users. Raft, the leader's loop and the requests of other servers stay on the server's
+/// first runtime, so that they do not queue behind these clients.
 #[derive(Debug)]
 pub(crate) struct CrowdRuntime {
     /// `None` only while it is dropped.
