@@ -1,9 +1,11 @@
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -24,6 +26,8 @@ struct Listening<H> {
     limits: Limits,
     host: Arc<H>,
     turns: HandshakeTurns,
+    /// The listener's own runtime.
+    runtime: Handle,
 }
 
 /// Accepts and serves connections until `end` completes, and then waits until the requests in progress are answered.
@@ -37,7 +41,8 @@ pub async fn serve<H: Host>(
 ) {
     let (ending, ends) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
-    let listening = Arc::new(Listening { security, limits, host, turns: HandshakeTurns::new() });
+    let listening =
+        Arc::new(Listening { security, limits, host, turns: HandshakeTurns::new(), runtime: Handle::current() });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {
@@ -104,9 +109,26 @@ async fn connection<H: Host>(
         secured = tokio::time::timeout_at(until, Box::pin(secure(stream, security, limits.http2.is_some()))) => secured,
         () = ended(&mut ends) => return,
     };
-    let Ok(Some(Secured { stream, chain, http2 })) = secured else { return };
+    let Ok(Some(Secured { mut stream, chain, http2 })) = secured else { return };
     let Some(service) = host.accept(NewClient { address, chain, slot: Arc::clone(&slot) }) else { return };
-    Box::pin(exchange(stream, http2, service, limits, slot, until, ends)).await;
+    if Handle::current().id() == listening.runtime.id() || host.crowd_runtime(address).is_some() {
+        return Box::pin(exchange(stream, http2, service, limits, slot, until, ends)).await;
+    }
+    // The handshake has shown that the client is not one of the crowd. Dropping the set ends the connection.
+    let (runtime, mut moved) = (listening.runtime.clone(), JoinSet::new());
+    let serve = Box::pin(async move {
+        if register_here(stream.get_mut().0).is_ok() {
+            exchange(stream, http2, service, &listening.limits, slot, until, ends).await;
+        }
+    });
+    moved.spawn_on(serve, &runtime);
+    moved.join_next().await;
+}
+
+/// Has the present runtime watch a socket, in place of the one that has so far.
+fn register_here(socket: &mut TcpStream) -> io::Result<()> {
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
 }
 
 /// Completes when the listener ends.

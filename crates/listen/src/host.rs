@@ -22,7 +22,8 @@ pub trait Host: Send + Sync + 'static {
     fn accept(&self, client: NewClient) -> Option<impl Answers<Self::Body> + use<Self>>;
 
     /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
-    /// Their handshakes take turns, and those that would wait for long are refused.
+    /// Their handshakes take turns, and those that would wait for long are refused. It is asked again after
+    /// [`Self::accept`], and the connection moves back if the answer is `None` by then.
     fn crowd_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
         None
     }

@@ -13,7 +13,6 @@ use icefield_pki::ExpectedPeer;
 use icefield_raft::{Disk, FolderDisk, FolderError, Founders, Group, GroupConfig, GroupError, Member, Start, Timings};
 use icefield_worker::TemplateWorker;
 use tokio::net::TcpListener;
-use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -21,7 +20,6 @@ use tokio::time::Instant;
 use crate::begin::Begin;
 use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
-use crate::crowd::CrowdRuntime;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
 use crate::leading::Leading;
@@ -29,6 +27,7 @@ use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageKeeper;
 use crate::relay::Relay;
 use crate::roster::{self, PeerReports, Search, stay_known};
+use crate::runtimes::Runtimes;
 use crate::security::{
     AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust,
     forget_plain_keys, prepare, show_key, write_audit, write_down,
@@ -128,7 +127,7 @@ pub struct Server {
     ending: watch::Sender<bool>,
     tasks: JoinSet<()>,
     admin_token: Option<PathBuf>,
-    _crowd: Option<CrowdRuntime>,
+    _runtimes: Runtimes,
 }
 
 impl Server {
@@ -179,9 +178,10 @@ impl Server {
             Begin::Form(_) | Begin::Resume => Vec::new(),
         };
         let start = start(begin, &name, &api, &*disk, &http).await?;
-        // Raft has connections of its own, because those that requests have opened run on the crowd's threads.
-        let own = keyring.as_ref().map_or_else(|| http.clone(), |keyring| keyring.http(options, ExpectedPeer::Server));
-        let transport = Arc::new(HttpTransport::new(own));
+        // A connection runs on the threads that have opened it, so Raft and the relay each have their own.
+        let own_http =
+            || keyring.as_ref().map_or_else(|| http.clone(), |keyring| keyring.http(options, ExpectedPeer::Server));
+        let transport = Arc::new(HttpTransport::new(own_http()));
         let group = GroupConfig { name, start, disk: Arc::clone(&disk), transport, timings };
         let group = Arc::new(Group::start(group).await?);
         let packages = PackageKeeper::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
@@ -237,21 +237,16 @@ impl Server {
             ends,
         };
         let app = Arc::new(app);
-        // A cluster without TLS is on one machine, and has no crowd.
-        let crowd = keyring
-            .is_some()
-            .then(CrowdRuntime::start)
-            .transpose()
-            .map_err(|source| StartError::Listen { address, source })?;
-        let handle = crowd.as_ref().map(|crowd| crowd.handle().clone());
-        Relay::start(&app, &mut tasks, &handle.clone().unwrap_or_else(Handle::current));
-        let served = (http::router(Arc::clone(&app)), handle);
+        let runtimes = if keyring.is_some() { Runtimes::start() } else { Ok(Runtimes::shared()) };
+        let runtimes = runtimes.map_err(|source| StartError::Listen { address, source })?;
+        Relay::start(&app, own_http(), &mut tasks, &runtimes);
+        let served = (http::router(Arc::clone(&app)), runtimes.separate());
         tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, ending.subscribe()));
-        tasks.spawn(async move { leading.run().await });
-        tasks.spawn(async move { cataloguer.run().await });
-        tasks.spawn(async move { packages.run().await });
-        tasks.spawn(monitoring::run(Arc::clone(&app)));
-        tasks.spawn(crate::acme::run(Arc::clone(&app)));
+        tasks.spawn_on(async move { leading.run().await }, &runtimes.control);
+        tasks.spawn_on(async move { cataloguer.run().await }, &runtimes.control);
+        tasks.spawn_on(async move { packages.run().await }, &runtimes.control);
+        tasks.spawn_on(monitoring::run(Arc::clone(&app)), &runtimes.control);
+        tasks.spawn_on(crate::acme::run(Arc::clone(&app)), &runtimes.control);
         tasks.spawn(stay_known(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();
@@ -287,7 +282,7 @@ impl Server {
                 tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
-        Ok(Self { address, group, disk, ending, tasks, admin_token, _crowd: crowd })
+        Ok(Self { address, group, disk, ending, tasks, admin_token, _runtimes: runtimes })
     }
 
     /// Returns the path of the file with the first admin's token, if this start has created the cluster.

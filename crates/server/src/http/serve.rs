@@ -19,9 +19,11 @@ use icefield_client::Keyring;
 use icefield_cluster::access::{Credentials, Peer};
 use icefield_listen::{Answers, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
 use icefield_pki::{Identity, LocalToken};
+use icefield_raft::Rpc;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use super::failure::Failure;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
@@ -49,16 +51,17 @@ const LIMITS: Limits = Limits {
 
 /// Serves connections until `ends` is true and the requests in progress have been answered. The connections use TLS
 /// with the identity in `keyring`, or are plain if there is none. With `token`, only requests that have it are let in.
-/// Connections from other addresses than those of servers run on `crowd`.
+/// With `runtimes`, which are for control and for the crowd, only the messages of Raft are answered on the present one.
 pub(crate) async fn serve(
     listener: TcpListener,
     keyring: Option<Keyring>,
     token: Option<LocalToken>,
-    (router, crowd): (Router, Option<Handle>),
+    (router, runtimes): (Router, Option<[Handle; 2]>),
     mut ends: watch::Receiver<bool>,
 ) {
     let security = keyring.clone().map_or(Security::Plain, Security::Keyring);
-    let host = Arc::new(RouterService { keyring, token, router, crowd, servers: Mutex::default() });
+    let (control, crowd) = runtimes.map(|[control, crowd]| (control, crowd)).unzip();
+    let host = Arc::new(RouterService { keyring, token, router, control, crowd, servers: Mutex::default() });
     icefield_listen::serve(listener, security, LIMITS, host, async {
         // If the sender was dropped, the server is stopping too.
         drop(ends.wait_for(|ends| *ends).await);
@@ -73,6 +76,7 @@ struct RouterService {
     /// The token of a cluster without TLS.
     token: Option<LocalToken>,
     router: Router,
+    control: Option<Handle>,
     crowd: Option<Handle>,
     /// The addresses from which servers have connected lately, the newest last.
     servers: Mutex<VecDeque<IpAddr>>,
@@ -85,6 +89,8 @@ struct Requests {
     slot: Arc<ConnectionSlot>,
     token: Option<LocalToken>,
     router: TowerToHyperService<Router>,
+    /// The runtime for all requests but those of Raft; `None` if the connection is not on Raft's runtime.
+    control: Option<Handle>,
 }
 
 impl Host for RouterService {
@@ -118,7 +124,14 @@ impl Host for RouterService {
             return None;
         }
         let peer = Arc::new(Peer { from: address.to_string(), presented });
-        Some(Requests { peer, slot, token: self.token.clone(), router: TowerToHyperService::new(self.router.clone()) })
+        let control = self.control.clone().filter(|_| self.crowd_runtime(address).is_none());
+        Some(Requests {
+            peer,
+            slot,
+            token: self.token.clone(),
+            router: TowerToHyperService::new(self.router.clone()),
+            control,
+        })
     }
 }
 
@@ -151,7 +164,15 @@ impl Service<Request<Incoming>> for Requests {
         }
         let uri = request.uri().clone();
         let answer = AssertUnwindSafe(self.router.call(request)).catch_unwind();
-        Box::pin(answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path())))))
+        let control = self.control.as_ref().filter(|_| Rpc::ALL.iter().all(|rpc| rpc.path() != uri.path()));
+        let answer = answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path()))));
+        let Some(control) = control else { return Box::pin(answer) };
+        // Dropping the set ends the handler, as when a client hangs up on any other request.
+        let mut handler = JoinSet::new();
+        handler.spawn_on(answer, control);
+        Box::pin(async move {
+            handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(Failure::ending().into_response()))
+        })
     }
 }
 

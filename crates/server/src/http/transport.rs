@@ -12,6 +12,9 @@ use super::silence::SilenceLog;
 /// The most bytes of an answer. Answers only say how far a server has come.
 const MAX_ANSWER: usize = 1 << 20;
 
+/// The time for which a message stays on its way, even if Raft has stopped waiting for the answer.
+const LINGER: Duration = Duration::from_secs(1);
+
 /// Carries messages to the other servers over HTTP.
 #[derive(Debug, Clone)]
 pub(crate) struct HttpTransport {
@@ -43,15 +46,23 @@ impl Transport for HttpTransport {
         let to = message.to.clone();
         let silence = Arc::clone(&self.silence);
         Box::pin(async move {
-            let answer = Self::send(http, message, patience).await;
+            let answer = if patience < LINGER {
+                // Giving up would close the connection, and the next message would have to get a new one past the crowd.
+                let late = tokio::time::timeout(patience, tokio::spawn(Self::send(http, message, LINGER))).await;
+                late.ok()
+                    .and_then(Result::ok)
+                    .map_or_else(|| Err("it takes too long".into()), |sent| sent.map_err(|error| chain(&error)))
+            } else {
+                Self::send(http, message, patience).await.map_err(|error| chain(&error))
+            };
             match &answer {
                 Ok(_) if silence.answered(&to.name) => tracing::info!("server {} answers again", to.name),
                 Err(error) if silence.missed(&to.name, Instant::now()) => {
-                    tracing::warn!(error = chain(error), "server {} at {} does not answer", to.name, to.api);
+                    tracing::warn!(error, "server {} at {} does not answer", to.name, to.api);
                 }
                 _ => {}
             }
-            answer.map_err(|error| TransportError { to: to.api, reason: chain(&error) })
+            answer.map_err(|reason| TransportError { to: to.api, reason })
         })
     }
 }

@@ -13,13 +13,13 @@ mod waiters;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::runtimes::Runtimes;
 use icefield_api::operations::Relay as PassOn;
 use icefield_api::{Alive, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch};
-use icefield_client::Client;
+use icefield_client::{Client, Http};
 use icefield_cluster::State;
 use icefield_raft::Leader;
 use icefield_spec::Name;
-use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -53,12 +53,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Relay {
-    /// Starts the tasks. Those whose work grows with the fleet run on `crowd`.
-    pub(crate) fn start(app: &Arc<App>, tasks: &mut JoinSet<()>, crowd: &Handle) {
-        tasks.spawn(pass_on_leases(Arc::clone(app)));
-        tasks.spawn_on(pass_on_reports(Arc::clone(app)), crowd);
-        tasks.spawn_on(announce_plans(Arc::clone(app)), crowd);
-        tasks.spawn_on(endpoints::keep(Arc::clone(app)), crowd);
+    /// Starts the tasks. The batches go to the leader by `http`. Work that grows with the fleet runs with the crowd.
+    pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
+        tasks.spawn_on(pass_on_leases(Arc::clone(app), http.clone()), &runtimes.control);
+        tasks.spawn_on(pass_on_reports(Arc::clone(app), http), &runtimes.control);
+        tasks.spawn_on(announce_plans(Arc::clone(app)), &runtimes.crowd);
+        tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.crowd);
     }
 
     /// Returns the leader's answer to a message of `bytes` bytes.
@@ -88,7 +88,7 @@ impl Relay {
     }
 }
 
-async fn pass_on_leases(app: Arc<App>) {
+async fn pass_on_leases(app: Arc<App>, http: Http) {
     let Relay { leases, vouched, .. } = &app.relay;
     loop {
         if lock(vouched).is_empty() {
@@ -102,7 +102,7 @@ async fn pass_on_leases(app: Arc<App>) {
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
         let mut batch = RelayBatch { vouching: Some(lock(vouched).statement(Instant::now())), messages };
-        let answer = send(&app, &leader, &mut batch).await;
+        let answer = send(&app, &http, &leader, &mut batch).await;
         match &answer {
             Ok(answer) => lock(vouched).accept(leader, confirmed, answer, Instant::now()),
             Err(_) => *lock(vouched) = VouchedNodes::default(),
@@ -111,14 +111,14 @@ async fn pass_on_leases(app: Arc<App>) {
     }
 }
 
-async fn pass_on_reports(app: Arc<App>) {
+async fn pass_on_reports(app: Arc<App>, http: Http) {
     let reports = &app.relay.reports;
     loop {
         reports.filled().await;
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
         let mut batch = RelayBatch { vouching: None, messages };
-        let answer = send(&app, &leader, &mut batch).await;
+        let answer = send(&app, &http, &leader, &mut batch).await;
         finish(&app, reports, batch, pending, answer).await;
     }
 }
@@ -144,13 +144,13 @@ async fn finish(
 }
 
 /// Has the leader answer a batch. If that is this server, the messages are taken out of the batch.
-async fn send(app: &Arc<App>, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayAnswer, Failure> {
+async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayAnswer, Failure> {
     let mut leaders = app.group.leader();
     let answer = async {
         match leader {
             Leader::Me(_) => answer(app, std::mem::take(batch)).await,
             Leader::Other(member) => {
-                let client = Client::over(app.http.clone(), [member.api.clone()]);
+                let client = Client::over(http.clone(), [member.api.clone()]);
                 client.call(PassOn, [], batch).await.map_err(|error| {
                     tracing::debug!(%error, "the leader has not taken the messages of agents");
                     Failure::not_leader()

@@ -1,0 +1,48 @@
+//! The threads of a server, divided by the importance of their work, so that no kind of work queues behind a less important one.
+
+use std::io;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// The runtimes beside the one that has started the server. That one is left to Raft, and accepts connections.
+#[derive(Debug)]
+pub(crate) struct Runtimes {
+    /// Runs the leader's loop, the batches of agents' messages, and the requests of other servers.
+    pub(crate) control: Handle,
+    /// Serves agents and users.
+    pub(crate) crowd: Handle,
+    owned: Vec<Runtime>,
+}
+
+impl Runtimes {
+    /// Starts the threads.
+    pub(crate) fn start() -> io::Result<Self> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let start =
+            |name, threads| Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build();
+        let control = start("control", (cores / 4).clamp(1, 2))?;
+        let mut runtimes =
+            Self { control: control.handle().clone(), crowd: control.handle().clone(), owned: vec![control] };
+        let crowd = start("crowd", (cores / 2).clamp(1, 8))?;
+        runtimes.crowd = crowd.handle().clone();
+        runtimes.owned.push(crowd);
+        Ok(runtimes)
+    }
+
+    /// Leaves all work on the present runtime. That is enough for a cluster on one machine.
+    pub(crate) fn shared() -> Self {
+        Self { control: Handle::current(), crowd: Handle::current(), owned: Vec::new() }
+    }
+
+    /// Returns the runtimes for control and for the crowd, unless they are the present one.
+    pub(crate) fn separate(&self) -> Option<[Handle; 2]> {
+        (!self.owned.is_empty()).then(|| [self.control.clone(), self.crowd.clone()])
+    }
+}
+
+impl Drop for Runtimes {
+    fn drop(&mut self) {
+        // A plain drop would block, which a task must not do.
+        self.owned.drain(..).for_each(Runtime::shutdown_background);
+    }
+}
