@@ -63,12 +63,14 @@ pub struct RateLimits<K> {
     rate: Rate,
     /// The limits that are not full.
     begun: BTreeMap<K, RateLimit>,
+    /// The number of limits at which the full ones are dropped next. Doing so for each new key would take quadratic time.
+    sweep_at: usize,
 }
 
 impl<K: Ord + Clone> RateLimits<K> {
     /// Creates limits with the same rate for every key.
     pub const fn new(rate: Rate) -> Self {
-        Self { rate, begun: BTreeMap::new() }
+        Self { rate, begun: BTreeMap::new(), sweep_at: 0 }
     }
 
     /// Returns true if an event is allowed for `key` at `now`.
@@ -78,8 +80,9 @@ impl<K: Ord + Clone> RateLimits<K> {
 
     /// Returns true if an event is allowed for `key` at `now`, and counts it.
     pub fn take(&mut self, key: &K, now: Timestamp) -> bool {
-        if !self.begun.contains_key(key) {
+        if self.begun.len() >= self.sweep_at && !self.begun.contains_key(key) {
             self.begun.retain(|_, limit| !limit.is_whole(now));
+            self.sweep_at = 2 * self.begun.len();
         }
         self.begun.entry(key.clone()).or_insert_with(|| RateLimit::new(self.rate, now)).take(now)
     }

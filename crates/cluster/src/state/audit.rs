@@ -1,4 +1,3 @@
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use icefield_api::{AuditEntry, AuditFacts};
@@ -11,7 +10,7 @@ const KEPT: usize = 10_000;
 /// before.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Audit {
-    entries: VecDeque<Arc<AuditEntry>>,
+    entries: imbl::Vector<Arc<AuditEntry>>,
 }
 
 impl Audit {

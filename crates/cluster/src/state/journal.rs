@@ -1,4 +1,5 @@
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_placement::ReplicaId;
@@ -10,7 +11,7 @@ use icefield_placement::ReplicaId;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Journal {
     /// The replicas, each with the version of the state that its change led to, in rising order.
-    changes: VecDeque<(StateVersion, ReplicaId)>,
+    changes: Arc<VecDeque<(StateVersion, ReplicaId)>>,
     /// The version after which the journal has every change; `None` if it has none.
     since: Option<StateVersion>,
 }
@@ -22,9 +23,10 @@ impl Journal {
     /// Adds a change of `replica` that leads to version `version` of the state.
     pub(super) fn add(&mut self, version: StateVersion, replica: ReplicaId) {
         self.since.get_or_insert(StateVersion::new(version.get().saturating_sub(1)));
-        self.changes.push_back((version, replica));
-        while self.changes.len() > KEPT {
-            self.since = self.changes.pop_front().map(|(version, _)| version);
+        let changes = Arc::make_mut(&mut self.changes);
+        changes.push_back((version, replica));
+        while changes.len() > KEPT {
+            self.since = changes.pop_front().map(|(version, _)| version);
         }
     }
 
