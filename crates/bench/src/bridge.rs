@@ -68,9 +68,9 @@ pub(crate) struct BridgeFigures {
 }
 
 #[derive(Debug, Serialize)]
-struct SchedulingRun {
+pub(crate) struct SchedulingRun {
     /// The time from the start of the programs until the last binding.
-    seconds: f64,
+    pub(crate) seconds: f64,
     bound: usize,
     /// The points for replicas that share a domain, and for preferences that are not met.
     cost: u64,
@@ -151,7 +151,7 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
 }
 
 /// Has the scheduler bind all pods, after the bridge of `icefield` if that is given.
-fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<SchedulingRun, Failure> {
+pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<SchedulingRun, Failure> {
     let mut plane = ControlPlane::start();
     fill(&plane, spec, icefield.is_some())?;
     let bridge = icefield.map(|icefield| format!("env KUBECONFIG=admin.conf {} bridge", icefield.display()));
@@ -167,7 +167,7 @@ fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<Sc
     bridge.into_iter().for_each(|bridge| plane.run(&format!("{bridge} run --listen {address}")));
     plane.admin.watch("/api/v1/pods?fieldSelector=spec.nodeName!%3D", |pod| {
         let (service, index) =
-            pod["metadata"]["name"].as_str().and_then(|name| name.split_once('-')).unwrap_or_default();
+            pod["metadata"]["name"].as_str().and_then(|name| name.rsplit_once('-')).unwrap_or_default();
         if let (Ok(service), Ok(index), Some(Ok(node))) =
             (service.parse(), index.parse::<ReplicaIndex>(), pod["spec"]["nodeName"].as_str().map(Name::new))
         {

@@ -1,4 +1,5 @@
 mod checker;
+mod generator;
 mod instance;
 mod mapping;
 mod numbers;
@@ -12,6 +13,7 @@ use icefield_placement::Effort;
 use serde::Serialize;
 
 use self::checker::Evaluation;
+use self::generator::Enlargement;
 use self::instance::Instance;
 use crate::Failure;
 use crate::machine::Machine;
@@ -25,6 +27,8 @@ pub(crate) struct Roadef {
     /// File with the machine that each process is on at first
     #[arg(long, value_name = "FILE")]
     assignment: PathBuf,
+    #[command(flatten)]
+    enlargement: Enlargement,
     /// Time limit in seconds, including reading and checking
     #[arg(long, default_value_t = 60.0)]
     seconds: f64,
@@ -72,6 +76,7 @@ pub(crate) fn measure(roadef: &Roadef) -> Result<SearchResult, Failure> {
     }
     let instance = Instance::parse(&read(&roadef.model)?).map_err(in_file(&roadef.model))?;
     let initial = instance.parse_assignment(&read(&roadef.assignment)?).map_err(in_file(&roadef.assignment))?;
+    let (instance, initial) = roadef.enlargement.apply(instance, initial)?;
     let before = checker::check(&instance, &initial, &initial);
     let mut engine = mapping::engine(&instance, &initial);
     // Leaves time for checking and writing, which take about as long as reading did.
@@ -135,6 +140,8 @@ mod tests {
     pub(in crate::roadef) const MODEL: &str =
         "1\n0 10\n2\n0 0 10 4 0 1\n0 1 10 8 1 0\n2\n0 0\n0 0\n3\n0 3 1\n0 2 1\n1 4 1\n0\n1 10 100\n";
 
+    const UNCHANGED: Enlargement = Enlargement { density: 1, fleets: 1 };
+
     #[test]
     fn improves_writes_and_checks() {
         let folder = tempfile::tempdir().unwrap();
@@ -144,6 +151,7 @@ mod tests {
         let roadef = Roadef {
             model: path("model_x.txt"),
             assignment: path("start"),
+            enlargement: UNCHANGED,
             seconds: 0.2,
             threads: 2,
             seed: 1,
@@ -165,7 +173,8 @@ mod tests {
         let model = folder.path().join("model");
         fs::write(&model, "1\n0 ten\n").unwrap();
         let out = folder.path().join("out");
-        let roadef = Roadef { assignment: model.clone(), model, seconds: 1.0, threads: 1, seed: 1, out };
+        let roadef =
+            Roadef { assignment: model.clone(), model, enlargement: UNCHANGED, seconds: 1.0, threads: 1, seed: 1, out };
         let text = measure(&roadef).unwrap_err().to_string();
         assert!(
             text.ends_with("model: line 2: `ten` is no whole number; the load weight of resource 0 goes there"),

@@ -3,6 +3,7 @@
 mod agent;
 mod crowd;
 mod fleet;
+pub(crate) mod kubernetes;
 mod line;
 pub(crate) mod observe;
 mod servers;
@@ -108,16 +109,11 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     if as_agents {
         return crowd::serve().await.map(|()| None);
     }
-    let servers = SecureGroup::start(common).await?;
-    let client = servers.client.clone().retry_for(PATIENCE);
-    let apply =
-        async |spec| client.apply(&ApplyRequest::whatever_is_there(spec)).await.map(drop).map_err(Failure::from);
-    apply(spec(nodes, 0)?).await?;
-    let crowd = AgentProcesses::join(&servers, nodes).await?;
-    let mut run = ScaleRun { servers, crowd, phases: Vec::new(), last_event: None };
+    let mut run = ScaleRun::start(common, nodes).await?;
+    let client = run.servers.client.clone().retry_for(PATIENCE);
+    let apply = async |spec| apply(&client, spec).await;
     let (all, placed) = (nodes as usize, replicas as usize);
     let nothing = async || Ok(());
-    run.phase("register", CrowdOrder::Start, nothing(), |counts| counts.served == all).await?;
     let declared = spec(nodes, replicas)?;
     run.phase("place", CrowdOrder::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
     run.phase("roll out", CrowdOrder::Count, until_healthy(&client, &declared), |_| true).await?;
@@ -149,7 +145,21 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     }))
 }
 
+async fn apply(client: &Client, spec: Spec) -> Result<(), Failure> {
+    Ok(client.apply(&ApplyRequest::whatever_is_there(spec)).await.map(drop)?)
+}
+
 impl ScaleRun {
+    /// Starts the servers, and registers `nodes` agents as the first phase.
+    async fn start(common: &Common, nodes: u32) -> Result<Self, Failure> {
+        let servers = SecureGroup::start(common).await?;
+        apply(&servers.client.clone().retry_for(PATIENCE), spec(nodes, 0)?).await?;
+        let crowd = AgentProcesses::join(&servers, nodes).await?;
+        let mut run = Self { servers, crowd, phases: Vec::new(), last_event: None };
+        run.phase("register", CrowdOrder::Start, async { Ok(()) }, |counts| counts.served == nodes as usize).await?;
+        Ok(run)
+    }
+
     /// Gives the agents `order`, awaits `work`, and waits until the agents' counters are as `is_done` wants them.
     async fn phase(
         &mut self,

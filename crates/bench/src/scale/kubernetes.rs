@@ -1,0 +1,66 @@
+//! The time to give pending replicas their nodes, beside the scheduler of Kubernetes on a real API server.
+
+use icefield_spec::Spec;
+use serde::Serialize;
+use serde_json::json;
+
+use super::crowd::CrowdOrder;
+use super::{CALM, ScaleRun, allow_connections, apply, spec};
+use crate::machine::Machine;
+use crate::{Common, Failure, bridge};
+
+/// The size of the fleet, and the number of turns.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct KubernetesArguments {
+    /// Number of nodes
+    #[arg(long, default_value_t = 1_000)]
+    nodes: u32,
+    /// Number of replicas, in services of 500 that have at most one on a node
+    #[arg(long, default_value_t = 5_000)]
+    replicas: u32,
+    /// Number of turns
+    #[arg(long, default_value_t = 3)]
+    runs: usize,
+    /// The scheduler's limit of requests a second; its own default is 50
+    #[arg(long, default_value_t = 5_000)]
+    qps: u32,
+}
+
+/// The seconds of each turn.
+#[derive(Debug, Serialize)]
+pub(crate) struct SchedulingTimes {
+    /// From the apply until three servers have stored the placement and all agents have their plans.
+    icefield: Vec<f64>,
+    /// From the start of the scheduler until one API server has stored the last binding. The pods exist before.
+    kubernetes: Vec<f64>,
+    machine: Machine,
+}
+
+pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> Result<SchedulingTimes, Failure> {
+    let KubernetesArguments { nodes, replicas, runs, qps } = arguments;
+    allow_connections()?;
+    let declared = spec(nodes, replicas)?;
+    let mut figures = SchedulingTimes { icefield: Vec::new(), kubernetes: Vec::new(), machine: Machine::this() };
+    for _ in 0..runs {
+        let mut run = ScaleRun::start(common, nodes).await?;
+        tokio::time::sleep(CALM).await;
+        let client = run.servers.client.clone();
+        let place = apply(&client, declared.clone());
+        run.phase("place", CrowdOrder::Count, place, |counts| counts.replicas == replicas as usize).await?;
+        figures.icefield.extend(run.phases.last().map(|phase| phase.seconds));
+        drop(run);
+        let pods = as_containers(declared.clone())?.resolve();
+        // Its client blocks, which a thread of the runtime may not.
+        let schedule = move || bridge::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
+        figures.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "it has panicked")??.seconds);
+    }
+    Ok(figures)
+}
+
+fn as_containers(mut spec: Spec) -> Result<Spec, Failure> {
+    spec.cluster = "bench".parse()?;
+    for service in spec.services.values_mut() {
+        service.unit.run = serde_json::from_value(json!({ "kind": "container", "image": "app:1" }))?;
+    }
+    Ok(spec)
+}
