@@ -32,6 +32,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         elif self.path in ["/node", "/sick-at-the-edge"]:
             node = os.environ["ICEFIELD_NODE"]
             self.answer(500 if self.path != "/node" and node == "edge" else 200, node, "text/plain")
+        elif self.path == "/large":
+            self.answer(200, "x" * (1 << 20), "text/plain")
         elif self.path == "/text":
             self.answer(200, "ice " * 50_000, "text/plain")
         elif self.path == "/events":

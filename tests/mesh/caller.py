@@ -26,7 +26,7 @@ def call(to, method="GET", path="/", times=1, headers={}, at=None, line=None, op
             connection = http.client.HTTPConnection(*at, timeout=10)
             connection.request(method, path, "a secret order" if method == "POST" else None, headers)
             answer = connection.getresponse()
-            answers.append([answer.status, answer.read().decode()])
+            answers.append([answer.status, answer.read().decode()[:10_000]])
         except (OSError, http.client.HTTPException) as error:
             answers.append([0, repr(error)])
     return answers

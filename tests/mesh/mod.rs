@@ -127,6 +127,32 @@ fn calls_follow_the_rules_and_the_weights_without_root_with_python() {
 }
 
 #[test]
+fn measured_traffic_counts_for_placement_with_python() {
+    let environment = TestEnvironment::new();
+    let caller = environment.path("caller.py");
+    let more = format!(
+        r#"mesh(locality = True)
+telemetry(every = "1s")
+for name in ["loud", "quiet"]:
+    service(name, run = exec(["python3", {caller:?}]), ports = {{"orders": dynamic()}}, health = tcp("orders"), uses = ["api"],
+        require = {{"side": "serves"}}, tolerate = ["data"])
+    allow(name, to = "api")"#
+    );
+    declare(&environment, &more);
+    let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
+    let [loud, quiet] = ["loud", "quiet"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let counts = |service| environment.ok(["explain", service]).contains("traffic with api");
+    wait_for("the first call", || status(&quiet, json!({"to": "api"})) == 200);
+    assert!(!counts("loud"));
+    wait_for("the traffic to count", || {
+        calls(&loud, &json!({"to": "api", "path": "/large", "times": 30}));
+        counts("loud")
+    });
+    assert!(!counts("quiet"));
+    cluster.stop();
+}
+
+#[test]
 fn a_mesh_of_one_namespace_leaves_the_other_services_alone_with_python() {
     let environment = TestEnvironment::new();
     let (backend, caller) = (environment.path("backend.py"), environment.path("caller.py"));

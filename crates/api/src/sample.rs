@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_spec::{MetricsEndpoint, Millis, ServiceName};
+use icefield_spec::{Flow, MetricsEndpoint, Millis, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,13 @@ pub struct NodeSample {
     /// The state of the hardware.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hardware: Option<crate::Hardware>,
+    /// The traffic of its replicas through the mesh, if the leader has asked for it.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Flow::OF_NODE }>"
+    )]
+    pub traffic: Vec<Flow>,
 }
 
 /// The own metrics of a service's replicas.
@@ -79,4 +86,7 @@ pub struct SampleOrder {
     /// The host and the port of another node's agent, to measure round trips to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
+    /// True if the sample is to have the traffic through the mesh.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub traffic: bool,
 }

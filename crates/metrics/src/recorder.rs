@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{Line, NodeSample, NodeState, RoundTrips, ServiceSample, ServiceStatus, Status};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Millis, Name, ReplicaIndex, Service, ServiceName, Spec};
+use icefield_spec::{Flow, Millis, Name, ReplicaIndex, Service, ServiceName, Spec};
 
 use crate::exposition::is_down;
 use crate::history::{Interval, Points};
@@ -74,6 +74,8 @@ pub struct Frame {
     pub loads: BTreeMap<Name, NodeLoad>,
     /// The services whose own metrics could not be read.
     pub problems: BTreeMap<ServiceName, Line>,
+    /// The traffic through the mesh, as each node has reported it for its own callers.
+    pub traffic: Vec<Flow>,
 }
 
 impl Frame {
@@ -88,6 +90,7 @@ impl Frame {
 pub struct Recorder {
     nodes: BTreeMap<Name, NodeLoad>,
     services: BTreeMap<ServiceName, Tally>,
+    traffic: BTreeMap<Name, Vec<Flow>>,
 }
 
 #[derive(Debug, Default)]
@@ -113,7 +116,11 @@ fn sum(values: impl Iterator<Item = f32>) -> Option<f32> {
 impl Recorder {
     /// Adds a node's sample. It counts only for the replicas in `placed`, which is sorted, because a node may lie.
     pub fn add(&mut self, node: &Name, placed: &[&ReplicaId], sample: NodeSample) {
-        let NodeSample { replicas, services, starts, disk, path, .. } = sample;
+        let NodeSample { replicas, services, starts, disk, path, mut traffic, .. } = sample;
+        traffic.retain(|flow| placed.binary_search_by(|replica| replica.service.cmp(&flow.caller)).is_ok());
+        if !traffic.is_empty() {
+            self.traffic.insert(node.clone(), traffic);
+        }
         let is_own = |replica: &ReplicaId| placed.binary_search(&replica).is_ok();
         let is_measured = |value: &f32| (0.0..1e6).contains(value);
         let path = path.filter(|path| is_measured(&path.time) && is_measured(&path.jitter));
@@ -184,7 +191,7 @@ impl Recorder {
         ];
         rows.insert(Subject::Cluster.key(), row(cluster));
         let rows = rows.into_iter().map(|(subject, row)| (subject, Points::one(time, row))).collect();
-        Frame { rows, loads: self.nodes, problems }
+        Frame { rows, loads: self.nodes, problems, traffic: self.traffic.into_values().flatten().collect() }
     }
 
     fn service_row(&self, (_, seconds): Interval, service: &ServiceStatus, tally: &Tally) -> Row {

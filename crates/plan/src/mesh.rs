@@ -39,7 +39,8 @@ impl PlannedMesh {
                 let Some(service) = spec.mesh_member(name) else { continue };
                 mesh.callers.insert(id.service.clone());
                 let target = mesh.targets.entry(name.clone()).or_insert_with(|| MeshTarget::of(name, service));
-                target.prefers_own_node |= service.rules.talks_to.contains_key(&id.service)
+                target.prefers_own_node |= settings.locality
+                    || service.rules.talks_to.contains_key(&id.service)
                     || spec.services.get(&id.service).is_some_and(|caller| caller.rules.talks_to.contains_key(name));
             }
         }

@@ -120,6 +120,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let mut accepting = JoinSet::new();
     if listeners.iter().any(|listener| listener.name == Mesh::NAME) {
         accepting.spawn(mesh::follow_table(Arc::clone(proxy)));
+        accepting.spawn(mesh::report_traffic());
     }
     for Listener { name, socket } in listeners {
         let proxy = Arc::clone(proxy);

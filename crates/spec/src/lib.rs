@@ -103,7 +103,7 @@ pub use log_sink::{HttpEndpoint, LogSink, SinkTarget, SyslogProtocol};
 pub use machine::{FleetNode, IMPLIED_LABELS, Machine, Node, Pool};
 pub use machine_facts::MachineFacts;
 pub use mesh::{Allow, DeniedCall, Mesh, MeshTarget, Permission};
-pub use mesh_config::{LocalService, MeshAddresses, MeshConfig, MeshReport};
+pub use mesh_config::{Flow, LocalService, MeshAddresses, MeshConfig, MeshReport};
 pub use microvm::{Microvm, VmSettings, Vmm};
 pub use name::{InvalidName, Name};
 pub use nix::{Closures, NixFile, NixSource, NixText};

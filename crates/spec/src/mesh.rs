@@ -19,6 +19,9 @@ pub struct Mesh {
     pub permissive: bool,
     /// True if calls that no rule allows are only reported. Otherwise they are refused, too.
     pub report_only: bool,
+    /// True if the measured traffic between services counts for their placement, and calls prefer the caller's own node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub locality: bool,
     /// The namespaces whose services are in the mesh, with the environments of their teams; all services if empty.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub namespaces: BTreeSet<Name>,

@@ -74,6 +74,24 @@ impl MeshReport {
     pub const FILE: &str = "report.json";
 }
 
+/// The traffic of one service with another that it calls through the mesh.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Flow {
+    /// The caller.
+    pub caller: ServiceName,
+    /// The called service.
+    pub service: ServiceName,
+    /// The bytes per second, in both directions together.
+    pub rate: u64,
+}
+
+impl Flow {
+    /// The file in which the proxy lists the largest flows of its node's callers. It is in its working folder.
+    pub const FILE: &str = "traffic.json";
+    /// The most flows of one node.
+    pub const OF_NODE: usize = 256;
+}
+
 impl MeshConfig {
     /// Returns the address to which the firewall leads the connections of a user. It tells the proxy who calls, also when the caller
     /// has closed its socket already. `None` if the number is too large for that.

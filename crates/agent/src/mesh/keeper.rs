@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,11 +165,9 @@ impl MeshKeeper {
         Ok(revision)
     }
 
-    /// Reads the proxy's report. Its user could put anything there.
+    /// Reads the proxy's report.
     fn read_report(&self, input: &MeshInput) -> Option<MeshReport> {
-        let path: PathBuf = self.drivers.host.home.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE);
-        let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
-        serde_json::from_reader(io::BufReader::new(File::from(file).take(1 << 20))).ok()
+        read_from_proxy(&self.drivers.host.home.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE))
     }
 
     /// Gets the certificates that are missing or due. Returns true if there are new ones.
@@ -243,4 +241,10 @@ impl KeeperProgress {
         let credentials = issued.map(|(service, local)| (service, (local.credential, unknown))).collect();
         Self { credentials, authorities: mesh.authorities, ..Self::default() }
     }
+}
+
+/// Reads a file that the proxy has written. Its user could put anything there.
+pub(crate) fn read_from_proxy<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
+    let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    serde_json::from_reader(io::BufReader::new(File::from(file).take(1 << 20))).ok()
 }

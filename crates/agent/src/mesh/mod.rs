@@ -10,4 +10,4 @@ mod keeper;
 
 pub(crate) use addresses::{AddressBook, MeshTargets, through_mesh};
 pub(crate) use firewall::{Firewall, container_addresses};
-pub(crate) use keeper::{MeshInput, MeshKeeper, MeshState};
+pub(crate) use keeper::{MeshInput, MeshKeeper, MeshState, read_from_proxy};

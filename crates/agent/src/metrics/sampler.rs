@@ -8,7 +8,7 @@ use icefield_api::operations::SendSample;
 use icefield_api::{NodeSample, SampleOrder, ServiceSample};
 use icefield_metrics::summary::{Totals, add_sample};
 use icefield_plan::ReplicaId;
-use icefield_spec::MetricsEndpoint;
+use icefield_spec::{Flow, Mesh, MetricsEndpoint};
 use rustix::fs::statvfs;
 use tokio::task::JoinSet;
 
@@ -88,6 +88,8 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             add_sample(sample.services.entry(id.service).or_default(), own);
         }
         sample.starts = meter.facts().starts.clone().into_iter().collect();
+        let proxy = running.keys().find(|id| order.traffic && id.service == *Mesh::NAME);
+        sample.traffic = proxy.and_then(|proxy| read_traffic(&meter, proxy)).unwrap_or_default();
         sample.hardware = Some(super::hardware::read(std::path::Path::new("/sys")));
         match servers.connected().await.call(SendSample, [&meter.node], &sample).await {
             Ok(next) => {
@@ -101,6 +103,15 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             }
         }
     }
+}
+
+/// Returns the flows that the proxy of the mesh lists. It stops writing them when the traffic has ended.
+fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
+    let path = meter.home.replica(proxy).work().join(Flow::FILE);
+    let age = path.symlink_metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+    let mut flows: Vec<Flow> = (age < RETRY).then(|| crate::mesh::read_from_proxy(&path))??;
+    flows.truncate(Flow::OF_NODE);
+    Some(flows)
 }
 
 /// Scrapes the replicas that `order` names. Returns what they have counted since the last call, as far as it is known in time.

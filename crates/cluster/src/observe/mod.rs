@@ -18,6 +18,7 @@ mod returns;
 #[cfg(test)]
 pub(crate) mod sample;
 mod servers;
+mod traffic;
 mod transition;
 
 pub(crate) use foreign_ports::ForeignPorts;
@@ -28,3 +29,4 @@ pub(crate) use observations::is_healthy;
 pub use reach::check_reach;
 pub use registration::{is_removed, registration};
 pub(crate) use returns::Returns;
+pub use traffic::TrafficAverages;

@@ -66,6 +66,8 @@ impl Demands {
                 });
             }
         }
+        let traffic = state.measured_traffic(name);
+        demands.iter_mut().for_each(|demand| demand.rules.talks_to.extend(traffic.clone()));
         demands
     }
 

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::{RiskLevel, StateVersion};
 use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
-use icefield_spec::{FleetNode, MachineFacts, Name, PortRange, ReplicaIndex, ServiceName, Size, Spec};
+use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, PortRange, ReplicaIndex, ServiceName, Size, Spec};
 
 use super::demands::Demands;
 use super::desired_replicas::{DesiredReplicas, nodes_of};
@@ -49,6 +49,7 @@ struct NodeInputs {
 struct ServiceInputs {
     record: ServiceRecord,
     ties: BTreeMap<ReplicaIndex, Name>,
+    traffic: BTreeMap<ServiceName, Bytes>,
 }
 
 /// The services whose replicas were placed, moved or removed.
@@ -321,7 +322,10 @@ impl IncrementalPlanner {
             let Some(record) = state.services.get(name) else { continue };
             let redeclared = before.is_some_and(|before| before.services.get(name) != Some(service));
             let previous = self.services.get(name);
-            let fresh = all || redeclared || previous.is_none_or(|previous| previous.record != *record);
+            let traffic = state.measured_traffic(name);
+            let fresh = all
+                || redeclared
+                || previous.is_none_or(|previous| previous.record != *record || previous.traffic != traffic);
             let ties = if !service.daemon {
                 self.wanted.remove(name);
                 state.ties.service(name.as_str()).cloned().unwrap_or_default()
@@ -337,7 +341,7 @@ impl IncrementalPlanner {
             if fresh || rolling || previous.is_none_or(|previous| previous.ties != ties) {
                 let made = demands.make(state, &self.wanted, name, service, record);
                 self.engine.set_service(name.clone(), made);
-                self.services.insert(name.clone(), ServiceInputs { record: record.clone(), ties });
+                self.services.insert(name.clone(), ServiceInputs { record: record.clone(), ties, traffic });
             }
         }
     }

@@ -149,6 +149,7 @@ impl State {
             Command::Resize { at, changes } => Ok(self.resize(at, changes)),
             Command::GrantSizes { at, seen, grants } => self.grant_sizes(version, at, seen, grants),
             Command::Risks { at, changes } => Ok(self.set_risks(at, changes)),
+            Command::Traffic { changes } => Ok(self.set_traffic(changes)),
             Command::Base { at, base, to, seen, step } => {
                 self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
             }

@@ -202,6 +202,11 @@ pub enum Command {
         /// The nodes whose risks have changed; `None` for those that have none any more.
         changes: std::collections::BTreeMap<Name, Option<icefield_api::Risk>>,
     },
+    /// Records the traffic that the mesh has measured. Only from version 14 of the commands on.
+    Traffic {
+        /// The flows whose rates have changed; 0 for those that have ended.
+        changes: Vec<icefield_spec::Flow>,
+    },
     /// Takes a step of a base's rollout, or carries out a user's action on it.
     Base {
         /// The time.

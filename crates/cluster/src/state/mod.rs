@@ -65,6 +65,7 @@ mod steer;
 mod subject;
 mod systems;
 mod ties;
+mod traffic;
 mod troubles;
 mod trust;
 mod volume_step;
@@ -114,6 +115,7 @@ pub use service_record::ServiceRecord;
 pub use shortlist::Shortlist;
 pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use ties::Ties;
+pub use traffic::{DECLARED_TRAFFIC, MEASURED_TRAFFIC, TrafficTable};
 pub use troubles::{TroubleStep, Troubles};
 pub use trust::{
     Enrolment, JoinRecord, JoinTokenUse, POOLED, PoolGrant, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY,
@@ -190,6 +192,9 @@ pub struct State {
     /// The nodes that show signs of failing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub risks: BTreeMap<Name, icefield_api::Risk>,
+    /// The traffic that the mesh has measured.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub traffic: Arc<TrafficTable>,
     /// The services whose number of replicas a user has set.
     #[serde(default, skip_serializing_if = "Scales::is_empty")]
     pub scales: Scales,

@@ -114,6 +114,7 @@ impl State {
             commands: _,
             troubles: _,
             risks: _,
+            traffic: _,
             events: _,
             routine: _,
             last_event: _,

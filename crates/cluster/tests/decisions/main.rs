@@ -21,5 +21,6 @@ mod singletons;
 mod sizes;
 mod strategies;
 mod system;
+mod traffic;
 mod volumes;
 mod world;

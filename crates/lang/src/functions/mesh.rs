@@ -38,6 +38,12 @@ pub(crate) static MESH: Function = Function {
                 "The namespaces whose services are in the mesh; by default all services.",
             ),
             optional("exclude", "[\"db\"]", "[]", "Services that stay outside. They can still call those inside."),
+            optional(
+                "locality",
+                "True",
+                "False",
+                "True to place services near those that they are measured to talk to.",
+            ),
             optional("cpu", "1", "\"50m\"", "The processor time that is reserved on each node."),
             optional(
                 "memory",
@@ -52,6 +58,7 @@ pub(crate) static MESH: Function = Function {
         let mesh = Mesh {
             permissive: call.field_or("mtls", false, |arg| arg.choice(&[("strict", false), ("permissive", true)])),
             report_only: call.field_or("rules", false, |arg| arg.choice(&[("enforce", false), ("report", true)])),
+            locality: call.field_or("locality", false, |arg| arg.flag()),
             namespaces: call
                 .field_or("namespaces", Vec::new(), |arg| arg.items(|item| item.name()))
                 .into_iter()

@@ -9,12 +9,14 @@ mod inbound;
 mod outbound;
 mod report;
 mod table;
+mod traffic;
 mod tunnel;
 
 pub(crate) use inbound::{InboundCall, serve_inbound};
 pub(crate) use outbound::{dialled_address, serve_outbound};
 pub(crate) use report::{Denials, follow_table};
 pub(crate) use table::{Identities, Identity, MeshTable};
+pub(crate) use traffic::report_traffic;
 pub(crate) use tunnel::{NotConnected, open_tunnel};
 
 /// The longest wait for a table with something that the agent is about to tell.

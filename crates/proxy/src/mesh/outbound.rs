@@ -7,6 +7,7 @@ use std::time::Instant;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::traffic::CountedSocket;
 use super::tunnel::{allow_pauses, relay, reset};
 use super::{Identity, LAG, MeshTable, NotConnected, caller, open_tunnel};
 use crate::balancer::ATTEMPTS;
@@ -43,7 +44,7 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, mut socket: TcpStream, tar
     let Some((load, mut tunnel)) = Box::pin(connect(&proxy, &caller, target)).await else { return reset(&socket) };
     // A long connection must not keep old certificates in memory.
     drop(caller);
-    allow_pauses(tunnel.get_ref().0);
+    allow_pauses(&tunnel.get_ref().0.socket);
     relay(&mut socket, &mut tunnel, async { *load.0.vanished.wait().await }).await;
 }
 
@@ -51,7 +52,7 @@ async fn connect(
     proxy: &Proxy,
     caller: &Identity,
     target: SocketAddrV4,
-) -> Option<(Load, tokio_rustls::client::TlsStream<TcpStream>)> {
+) -> Option<(Load, tokio_rustls::client::TlsStream<CountedSocket>)> {
     let mut tried = Vec::new();
     while tried.len() < ATTEMPTS {
         let pick = |table: &Table| match table.mesh.replicas_at(target) {

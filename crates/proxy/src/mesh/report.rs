@@ -83,7 +83,7 @@ pub(crate) async fn follow_table(proxy: Arc<Proxy>) {
         let report = MeshReport { config: table.mesh.identities.config, problem, denied };
         drop(table);
         if written.as_ref() != Some(&report) {
-            written = write(&report)
+            written = write(MeshReport::FILE, &report)
                 .inspect_err(|error| tracing::warn!("the agent cannot be told: {error}"))
                 .ok()
                 .map(|()| report);
@@ -95,11 +95,12 @@ pub(crate) async fn follow_table(proxy: Arc<Proxy>) {
     }
 }
 
-fn write(report: &MeshReport) -> io::Result<()> {
+/// Replaces a file for the agent.
+pub(super) fn write(file: &str, report: &impl serde::Serialize) -> io::Result<()> {
     // For a moment, two workers run.
-    let draft = format!("{}.{}", MeshReport::FILE, std::process::id());
+    let draft = format!("{file}.{}", std::process::id());
     fs::write(&draft, serde_json::to_vec(report)?)?;
-    fs::rename(draft, MeshReport::FILE)
+    fs::rename(draft, file)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::Identity;
+use super::traffic::CountedSocket;
 use crate::replica::Replica;
 
 /// The longest time from the connection to that byte.
@@ -31,15 +32,19 @@ pub(crate) enum NotConnected {
 }
 
 /// Connects to a replica as `caller`. If the replica cannot be reached, it is ejected.
-pub(crate) async fn open_tunnel(replica: &Replica, caller: &Identity) -> Result<TlsStream<TcpStream>, NotConnected> {
-    let name = replica.tunnel.as_ref().and_then(|service| icefield_pki::port_name(service, replica.address.port()));
-    let name = name.ok_or(NotConnected::Unreachable)?;
+pub(crate) async fn open_tunnel(
+    replica: &Replica,
+    caller: &Identity,
+) -> Result<TlsStream<CountedSocket>, NotConnected> {
+    let service = replica.tunnel.as_ref().ok_or(NotConnected::Unreachable)?;
+    let name = icefield_pki::port_name(service, replica.address.port()).ok_or(NotConnected::Unreachable)?;
     let was_ejected = replica.is_ejected();
     let _turn = replica.handshakes.acquire().await;
     if replica.is_ejected() && !was_ejected {
         return Err(NotConnected::Unreachable);
     }
     let socket = replica.connect().await.map_err(|_| NotConnected::Unreachable)?;
+    let socket = CountedSocket::new(socket, &caller.name, service);
     let handshake = async {
         let mut stream = TlsConnector::from(Arc::clone(&caller.client)).connect(name, socket).await?;
         Ok::<_, io::Error>((stream.read_u8().await?, stream))

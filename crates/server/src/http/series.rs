@@ -69,7 +69,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, sample: NodeSample) -> S
     let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
     let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
     let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
-    SampleOrder { next: Millis::new(next - time), scrape: scrape.collect(), peer }
+    SampleOrder { next: Millis::new(next - time), scrape: scrape.collect(), peer, traffic: state.measures_traffic() }
 }
 
 /// Returns the address of another node's agent. `random` chooses it among the next 64.

@@ -9,7 +9,9 @@ use icefield_api::{
     UnplacedReplica,
 };
 use icefield_cluster::access::check_overreach;
-use icefield_cluster::state::{AUTOSCALED, ExpectedState, GATEWAYS, MOVABLE, Outdated, Refusal, ago};
+use icefield_cluster::state::{
+    AUTOSCALED, DECLARED_TRAFFIC, ExpectedState, GATEWAYS, MEASURED_TRAFFIC, MOVABLE, Outdated, Refusal, ago,
+};
 use icefield_cluster::{Applied, Command, view};
 use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA, SIZES_SCHEMA};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
@@ -216,7 +218,7 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
         service.unit.run.is_proxy() || !service.allow.is_empty() || service.update.traffic.is_some()
     };
     let needed = |service: &icefield_spec::Service| match service.autoscale {
-        _ if !service.rules.talks_to.is_empty() => Some(icefield_cluster::state::RELAYED),
+        _ if !service.rules.talks_to.is_empty() => Some(DECLARED_TRAFFIC),
         Some(_) => Some(AUTOSCALED),
         None => is_new(service).then_some(GATEWAYS),
     };
@@ -247,12 +249,19 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses declared traffic in a mesh, sizes by `auto()` and risks of nodes, unless all servers and agents know them.
+/// Refuses traffic as a cost in a mesh, sizes by `auto()` and risks of nodes, unless all servers and agents know them.
 async fn check_adaptive(app: &App, spec: &Spec) -> Result<(), Failure> {
-    let talks = spec.mesh.is_some() && spec.services.values().any(|service| !service.rules.talks_to.is_empty());
+    let is_measured = spec.mesh.as_ref().is_some_and(|mesh| mesh.locality);
+    if is_measured && !app.all_know(MEASURED_TRAFFIC).await {
+        let message = "a server is silent, or runs an earlier version, whose mesh knows no locality; upgrade it first";
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    }
+    let talks =
+        is_measured || spec.mesh.is_some() && spec.services.values().any(|service| !service.rules.talks_to.is_empty());
     if talks && let Some(node) = app.group.state().await.node_before(icefield_plan::TRAFFIC_SCHEMA) {
-        let message =
-            format!("the agent of {node} runs an earlier version, whose mesh knows no talks_to; upgrade it first");
+        let message = format!(
+            "the agent of {node} runs an earlier version, whose mesh knows no talks_to or locality; upgrade it first"
+        );
         return Err(Failure::new(ErrorCode::Conflict, message));
     }
     if spec.policy.risks.is_none() && spec.services.values().all(|service| service.unit.autosize.is_none()) {

@@ -52,6 +52,7 @@ pub(crate) struct Monitoring {
     /// The use of the services' replicas, as this leader has last read it from the history.
     uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUse>>,
     risks: Mutex<risks::RiskWatch>,
+    traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
     latest: Mutex<Arc<Latest>>,
 }
 
@@ -89,6 +90,7 @@ impl Monitoring {
             autoscalers: Mutex::default(),
             uses: Mutex::default(),
             risks: Mutex::default(),
+            traffic: Mutex::default(),
             latest: Mutex::default(),
         }
     }
@@ -122,7 +124,7 @@ pub(crate) async fn run(app: Arc<App>) {
             }
             (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
             lock(&app.monitoring.autoscalers).clear();
-            (*app.monitoring.risks(), *lock(&app.monitoring.uses)) = Default::default();
+            (*app.monitoring.risks(), *lock(&app.monitoring.uses), *lock(&app.monitoring.traffic)) = Default::default();
         }
     };
     tokio::join!(lead, copy::run(&app));

@@ -56,11 +56,12 @@ async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<u
     let late = app.leading.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let (declared, before, own) = (Arc::clone(&spec), app.monitoring.latest(), Arc::clone(app));
     let (mut frame, requests, decided) = blocking(move || {
-        let frame = recorder.close(time, &declared, &status);
+        let mut frame = recorder.close(time, &declared, &status);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
         let mut decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
         decided.sizes = sizes::near_limits(&state, &frame);
         decided.risks = own.monitoring.risks().step(&state, &status.nodes, &late, time.0);
+        decided.traffic = lock(&own.monitoring.traffic).step(&state, std::mem::take(&mut frame.traffic));
         (frame, requests, decided)
     })
     .await
@@ -68,7 +69,7 @@ async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<u
     decided.propose(app).await;
     alerts.store_in(&mut frame.rows);
     let values = frame.values();
-    let Frame { rows, loads, problems } = frame;
+    let Frame { rows, loads, problems, .. } = frame;
     if app.group.full().is_none() {
         app.monitoring.history.with(move |history| history.record(time, rows)).await;
     }

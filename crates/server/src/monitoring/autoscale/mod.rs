@@ -35,6 +35,7 @@ pub(super) struct Decided {
     notes: Vec<(EventKind, String, String)>,
     pub(super) sizes: Vec<SizeChange>,
     pub(super) risks: BTreeMap<Name, Option<Risk>>,
+    pub(super) traffic: Vec<icefield_spec::Flow>,
 }
 
 /// Decides for all services with `auto()`, by the frame of the step that has just ended.
@@ -65,11 +66,12 @@ pub(super) fn decide(
 impl Decided {
     /// Proposes the changes and the events. A change that is lost is decided again after the next step.
     pub(super) async fn propose(self, app: &App) {
-        let (Self { changes, notes, sizes, risks }, at) = (self, app.clock.now());
+        let (Self { changes, notes, sizes, risks, traffic }, at) = (self, app.clock.now());
         let commands = [
             (!changes.is_empty()).then_some(Command::Autoscale { at, changes }),
             (!sizes.is_empty()).then_some(Command::Resize { at, changes: sizes }),
             (!risks.is_empty()).then_some(Command::Risks { at, changes: risks }),
+            (!traffic.is_empty()).then_some(Command::Traffic { changes: traffic }),
             (!notes.is_empty()).then_some(Command::Note { at, notes }),
         ];
         for command in commands.into_iter().flatten() {

@@ -1,0 +1,82 @@
+//! The leader's averages of the traffic between services, and the changes that are worth recording.
+
+use std::collections::BTreeMap;
+
+use icefield_spec::{Flow, ServiceIndex, ServiceName, Spec};
+
+use crate::State;
+
+/// The steps of the history after which earlier traffic has decayed to about 37 % of its weight.
+const STEPS: f64 = 30.0;
+/// The bytes per second from which a flow is recorded. That much is worth one point.
+const LEAST: f64 = (1 << 20) as f64;
+/// The most that counts for each replica of the smaller service. It is half of what outweighs a wish to spread.
+const MOST: f64 = 64.0 * LEAST;
+/// The factor by which a rate must differ from the recorded one to be recorded anew.
+const CHANGE: f64 = 1.5;
+/// The most flows that are recorded, and the most changes of one step.
+const FLOWS: usize = 20_000;
+const CHANGES: usize = 1_000;
+
+/// The average bytes per second of each caller with each service.
+#[derive(Debug, Default)]
+pub struct TrafficAverages(BTreeMap<(ServiceName, ServiceName), f64>);
+
+impl TrafficAverages {
+    /// Adds the flows that nodes have reported in one step of the history. Returns the changes for [`crate::Command::Traffic`].
+    pub fn step(&mut self, state: &State, reported: Vec<Flow>) -> Vec<Flow> {
+        let mut sums = BTreeMap::new();
+        for Flow { caller, service, rate } in reported {
+            *sums.entry((caller, service)).or_default() += rate as f64;
+        }
+        let mut recorded = BTreeMap::new();
+        for (caller, partners) in state.traffic.iter() {
+            recorded
+                .extend(partners.iter().map(|(service, rate)| ((caller.clone(), service.clone()), rate.get() as f64)));
+        }
+        // A new leader goes on from the recorded rates.
+        for pair in recorded.keys().chain(sums.keys()) {
+            self.0.entry(pair.clone()).or_insert_with(|| recorded.get(pair).copied().unwrap_or(0.0));
+        }
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let spec = state.spec.as_deref().filter(|_| state.measures_traffic());
+        let index = ServiceIndex::of(spec.into_iter().flat_map(|spec| spec.services.keys()));
+        let (mut changes, mut room) = (Vec::new(), FLOWS.saturating_sub(recorded.len()));
+        self.0.retain(|pair, average| {
+            let most = spec.and_then(|spec| limit(spec, &index, &pair.0, &pair.1)).unwrap_or(0.0);
+            let now: f64 = sums.get(pair).copied().unwrap_or(0.0);
+            *average = (*average + (now.min(most) - *average) / STEPS).min(most);
+            let rate = match recorded.get(pair) {
+                None if *average >= LEAST && room > 0 => {
+                    room -= 1;
+                    Some(*average)
+                }
+                Some(_) if *average < LEAST / CHANGE => Some(0.0),
+                Some(before) if *average > before * CHANGE || *average < before / CHANGE => Some(*average),
+                _ => None,
+            };
+            changes.extend(rate.map(|rate| Flow {
+                caller: pair.0.clone(),
+                service: pair.1.clone(),
+                rate: rate as u64,
+            }));
+            *average >= LEAST / 1_024.0 || recorded.contains_key(pair)
+        });
+        changes.truncate(CHANGES);
+        changes
+    }
+}
+
+/// Returns the most bytes per second that count between two services; `None` if their traffic does not count.
+///
+/// A node may lie, and traffic pulls the called service towards its caller. So it counts only where the caller's author could have declared
+/// it: within one namespace, and for a service that the caller uses. Daemons are on every node anyway.
+fn limit(spec: &Spec, index: &ServiceIndex<'_>, caller: &ServiceName, called: &ServiceName) -> Option<f64> {
+    let (one, other) = (spec.services.get(caller)?, spec.mesh_member(called)?);
+    let is_used =
+        || one.unit.peers().iter().any(|used| index.find(used, caller.namespace()).is_ok_and(|found| found == called));
+    let counts = caller != called && one.namespace == other.namespace && !one.daemon && !other.daemon && is_used();
+    counts.then(|| MOST * f64::from(one.replicas.min(other.replicas)))
+}

@@ -1,0 +1,47 @@
+//! The traffic between services that the mesh has measured. For placement it counts like declared traffic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_spec::{Bytes, Flow, ServiceName};
+
+use super::{Effect, State};
+
+/// The version of the commands in which traffic can be declared.
+pub const DECLARED_TRAFFIC: u32 = 13;
+/// The version of the commands in which the mesh can measure it.
+pub const MEASURED_TRAFFIC: u32 = 14;
+
+/// The bytes per second of each caller with the services that it calls.
+pub type TrafficTable = BTreeMap<ServiceName, BTreeMap<ServiceName, Bytes>>;
+
+impl State {
+    /// Returns true if the spec in force has the mesh measure traffic.
+    pub fn measures_traffic(&self) -> bool {
+        self.spec.as_ref().and_then(|spec| spec.mesh.as_ref()).is_some_and(|mesh| mesh.locality)
+    }
+
+    /// Returns the measured traffic of `caller` that counts. A declaration by either of two services replaces the measurement.
+    pub(crate) fn measured_traffic(&self, caller: &ServiceName) -> BTreeMap<ServiceName, Bytes> {
+        let declared = |name| Some(&self.spec.as_ref()?.services.get(name)?.rules.talks_to);
+        let is_undeclared = |one, other| declared(one).is_some_and(|partners| !partners.contains_key(other));
+        let flows = self.traffic.get(caller).filter(|_| self.measures_traffic()).into_iter().flatten();
+        let flows = flows.filter(|(service, _)| is_undeclared(caller, *service) && is_undeclared(*service, caller));
+        flows.map(|(service, rate)| (service.clone(), *rate)).collect()
+    }
+
+    /// Records new rates; 0 ends a flow.
+    pub(super) fn set_traffic(&mut self, changes: Vec<Flow>) -> Effect {
+        let traffic = Arc::make_mut(&mut self.traffic);
+        for Flow { caller, service, rate } in changes {
+            let partners = traffic.entry(caller).or_default();
+            match rate {
+                0 => partners.remove(&service),
+                _ => partners.insert(service, Bytes::new(rate)),
+            };
+        }
+        traffic.retain(|_, partners| !partners.is_empty());
+        // Traffic alone moves no replica and forbids no change, so plans and proposals stay valid.
+        Effect::Noted
+    }
+}

@@ -1,0 +1,125 @@
+//! The count of the bytes in the tunnels that this node's services have opened, and the file that tells the agent their rates.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use icefield_spec::{Flow, ServiceName};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::lock;
+
+/// The time between two writes of the file.
+const EVERY: Duration = Duration::from_secs(2);
+/// The time in seconds after which earlier traffic has decayed to 37 % of its weight in a rate.
+const DECAY: f64 = 20.0;
+/// The bytes per second below which a flow is not listed.
+const LEAST: f64 = 1_024.0;
+
+/// The counter of each caller and called service.
+static COUNTERS: Mutex<BTreeMap<(ServiceName, ServiceName), Counter>> = Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Counter {
+    /// The bytes since the last write of the file.
+    bytes: Arc<AtomicU64>,
+    rate: f64,
+}
+
+/// A socket whose bytes are counted.
+pub(crate) struct CountedSocket {
+    pub(super) socket: TcpStream,
+    bytes: Arc<AtomicU64>,
+}
+
+impl CountedSocket {
+    pub(super) fn new(socket: TcpStream, caller: &ServiceName, service: &ServiceName) -> Self {
+        let bytes = Arc::clone(&lock(&COUNTERS).entry((caller.clone(), service.clone())).or_default().bytes);
+        Self { socket, bytes }
+    }
+
+    fn count(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.bytes.fetch_add(bytes as u64, Relaxed);
+        }
+        written
+    }
+}
+
+impl AsyncRead for CountedSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
+        self.count(read.map_ok(|()| buffer.filled().len() - before)).map_ok(drop)
+    }
+}
+
+impl AsyncWrite for CountedSocket {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write(context, bytes);
+        self.count(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write_vectored(context, parts);
+        self.count(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
+
+/// Keeps the file up to date while there is traffic; never returns. The agent ignores a file that is old.
+pub(crate) async fn report_traffic() {
+    loop {
+        let began = Instant::now();
+        tokio::time::sleep(EVERY).await;
+        let flows = take_flows(began.elapsed().as_secs_f64());
+        if !flows.is_empty()
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || super::report::write(Flow::FILE, &flows)).await
+        {
+            tracing::debug!(%error, "the agent cannot be told of the traffic");
+        }
+    }
+}
+
+/// Adds the bytes of the last `seconds` to the rates, and returns the largest flows.
+fn take_flows(seconds: f64) -> Vec<Flow> {
+    let mut flows = Vec::new();
+    lock(&COUNTERS).retain(|(caller, service), Counter { bytes, rate }| {
+        let recent = bytes.swap(0, Relaxed) as f64 / seconds;
+        *rate = recent + (*rate - recent) * (-seconds / DECAY).exp();
+        flows.extend((*rate >= LEAST).then(|| Flow {
+            caller: caller.clone(),
+            service: service.clone(),
+            rate: *rate as u64,
+        }));
+        *rate >= LEAST || Arc::strong_count(bytes) > 1
+    });
+    flows.sort_by_key(|flow| std::cmp::Reverse(flow.rate));
+    flows.truncate(Flow::OF_NODE);
+    flows
+}
