@@ -22,8 +22,8 @@ pub trait Host: Send + Sync + 'static {
     fn accept(&self, client: NewClient) -> Option<impl Answers<Self::Body> + use<Self>>;
 
     /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
-    /// Their handshakes take turns, and those that would wait for long are refused. It is asked again after
-    /// [`Self::accept`], and the connection moves back if the answer is `None` by then.
+    /// Their handshakes take turns, and those that would wait for long are refused. The listener asks again after
+    /// [`Self::accept`]. If the answer is `None` then, the connection moves to the listener's own runtime.
     fn crowd_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
         None
     }

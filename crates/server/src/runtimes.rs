@@ -21,6 +21,7 @@ impl Runtimes {
         let start =
             |name, threads| Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build();
         let control = start("control", (cores / 4).clamp(1, 2))?;
+        // From here on `Drop` ends it, also if the second one cannot start.
         let mut runtimes =
             Self { control: control.handle().clone(), crowd: control.handle().clone(), owned: vec![control] };
         let crowd = start("crowd", (cores / 2).clamp(1, 8))?;

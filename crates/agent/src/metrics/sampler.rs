@@ -105,7 +105,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     }
 }
 
-/// Returns the flows that the proxy of the mesh lists. It stops writing them when the traffic has ended.
+/// Returns the flows that the proxy of the mesh lists; `None` if its file is old, because then the traffic has ended.
 fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
     let path = meter.home.replica(proxy).work().join(Flow::FILE);
     let age = path.symlink_metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
