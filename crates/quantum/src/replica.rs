@@ -1,0 +1,168 @@
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fs, thread};
+
+use crate::gang::{Links, Network};
+use crate::simulation::{self, SimulationError};
+use crate::{Gang, Outcome, RunState, Task};
+
+/// The file in which replica 0 has the state of the run.
+const STATE: &str = "state.json";
+
+/// The folder with a replica's checkpoints.
+const CHECKPOINTS: &str = "checkpoints";
+
+/// The number of interruptions without a new checkpoint after which a run has failed.
+const MAX_INTERRUPTIONS: u32 = 20;
+
+/// One replica of a run.
+#[derive(Debug)]
+pub struct Replica {
+    /// The task.
+    pub task: Task,
+    /// The replica's own folder. What an earlier process has left there is used.
+    pub folder: PathBuf,
+    /// Its place among the others; `None` if it is the only one.
+    pub gang: Option<Gang>,
+}
+
+impl Replica {
+    /// Takes part in the run. Replica 0 returns when the run has ended, and has then written its final state for [`watch`]. The
+    /// others never return: if replica 0 is lost before its results are read, its successor needs them again.
+    ///
+    /// After the time limit, the simulation's thread goes on until the process ends.
+    ///
+    /// # Errors
+    /// The port is taken, or the state cannot be written.
+    pub async fn run(self) -> io::Result<()> {
+        let is_first = self.gang.as_ref().is_none_or(|gang| gang.rank == 0);
+        let state = Arc::new(StateFile { path: self.folder.join(STATE), is_open: Mutex::new(is_first) });
+        let network = match self.gang {
+            Some(gang) => Some(Network::listen(gang).await?),
+            None => None,
+        };
+        let run = Attempts { task: Arc::new(self.task), folder: self.folder.join(CHECKPOINTS), state, network };
+        if !is_first {
+            loop {
+                if let Err(error) = run.attempt().await.0 {
+                    tracing::warn!(%error, "the simulation is interrupted");
+                }
+            }
+        }
+        let timeout = run.task.settings.timeout;
+        let end = tokio::time::timeout(timeout, run.until_end()).await.unwrap_or_else(|_| {
+            RunState::Failed(format!("the simulation has not ended within {} s", timeout.as_secs_f64()))
+        });
+        run.state.write(&end)
+    }
+
+    /// True if the replica with this folder has written the final state of its run.
+    pub fn has_ended(folder: &Path) -> bool {
+        fs::read(folder.join(STATE)).is_ok_and(|json| is_final(&json))
+    }
+}
+
+struct Attempts {
+    task: Arc<Task>,
+    folder: PathBuf,
+    state: Arc<StateFile>,
+    network: Option<Network>,
+}
+
+impl Attempts {
+    async fn until_end(&self) -> RunState {
+        let (mut interruptions, mut furthest) = (0, None);
+        loop {
+            let (result, saved) = self.attempt().await;
+            interruptions = if saved > furthest { 1 } else { interruptions + 1 };
+            furthest = if saved > furthest { saved } else { furthest };
+            match result {
+                Ok(outcome) => return RunState::Done(Box::new(outcome)),
+                Err(SimulationError::Interrupted(error)) if interruptions < MAX_INTERRUPTIONS => {
+                    tracing::warn!(%error, "the simulation is interrupted, and goes on from its last checkpoint");
+                }
+                Err(SimulationError::Interrupted(error)) => {
+                    return RunState::Failed(format!(
+                        "it was interrupted {interruptions} times in a row; last, {error}"
+                    ));
+                }
+                Err(error) => return RunState::Failed(error.to_string()),
+            }
+        }
+    }
+
+    /// Connects and simulates. Returns the result, and the share of the work in the last checkpoint.
+    async fn attempt(&self) -> (Result<Outcome, SimulationError>, Option<f64>) {
+        self.state.report(&RunState::Connecting);
+        let links = Arc::new(match &self.network {
+            Some(network) => network.connect().await,
+            None => Links::alone(),
+        });
+        let (task, folder, state) = (Arc::clone(&self.task), self.folder.clone(), Arc::clone(&self.state));
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        // The runtime would wait for a blocking task of its own when it ends.
+        let started = thread::Builder::new().stack_size(16 << 20).spawn(move || {
+            let mut saved = None;
+            let result = simulation::run(&task, &links, Some(&folder), &mut |progress| {
+                saved = progress.saved;
+                state.report(&RunState::Running(progress.clone()));
+            });
+            let _ = sender.send((result, saved));
+        });
+        match started {
+            Ok(_) => receiver.await.unwrap_or_else(|error| (Err(io::Error::other(error).into()), None)),
+            Err(error) => (Err(error.into()), None),
+        }
+    }
+}
+
+/// The file with the state of the run.
+struct StateFile {
+    path: PathBuf,
+    /// False on all replicas but the first, and after a final state.
+    is_open: Mutex<bool>,
+}
+
+impl StateFile {
+    fn write(&self, state: &RunState) -> io::Result<()> {
+        let mut is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*is_open {
+            return Ok(());
+        }
+        *is_open = !state.is_final();
+        let draft = self.path.with_extension("draft");
+        fs::write(&draft, serde_json::to_vec(state)?)?;
+        fs::rename(draft, &self.path)
+    }
+
+    /// Writes a state that is not final. A full disk must not stop the simulation.
+    fn report(&self, state: &RunState) {
+        let _ = self.write(state);
+    }
+}
+
+fn is_final(json: &[u8]) -> bool {
+    serde_json::from_slice::<RunState>(json).is_ok_and(|state| state.is_final())
+}
+
+/// Writes the state of the run whose replica 0 has `folder` as a line of JSON, and again at each change, until it is final.
+///
+/// # Errors
+/// The output is closed.
+pub fn watch(folder: &Path, output: &mut dyn Write) -> io::Result<()> {
+    let mut last = Vec::new();
+    loop {
+        if let Some(json) = fs::read(folder.join(STATE)).ok().filter(|json| *json != last) {
+            output.write_all(&json)?;
+            output.write_all(b"\n")?;
+            output.flush()?;
+            if is_final(&json) {
+                return Ok(());
+            }
+            last = json;
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
+}

@@ -1,0 +1,180 @@
+//! A simulation as a sequence of steps, between which it reports its progress and writes checkpoints.
+
+mod shard;
+mod shots;
+mod transport;
+mod vector;
+
+use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prism_q::{Limits, PrismError};
+
+use self::shots::Shots;
+use self::vector::FinalVector;
+use crate::checkpoints::Checkpoints;
+use crate::gang::Links;
+use crate::program::Compiled;
+use crate::{Outcome, Progress, Results, Task};
+
+/// The reason why a simulation has ended without results.
+#[derive(Debug, thiserror::Error)]
+pub enum SimulationError {
+    /// A connection or a checkpoint could not be read. Another attempt may succeed.
+    #[error(transparent)]
+    Interrupted(#[from] io::Error),
+    /// A shot did not end.
+    #[error("{place} has not ended after {} steps of one shot, so it is taken to be endless", shots::MAX_STEPS)]
+    Endless {
+        /// The loop.
+        place: String,
+    },
+    /// The state has outgrown its memory.
+    #[error(
+        "the state does not fit into its memory: {operation} needs {required} {unit}, and there is room for {limit}"
+    )]
+    TooLarge {
+        /// The operation of the library.
+        operation: String,
+        /// The amount that it needs.
+        required: u128,
+        /// The amount that it may have.
+        limit: u128,
+        /// The unit of both.
+        unit: String,
+    },
+    /// The library has refused the circuit.
+    #[error(transparent)]
+    Refused(PrismError),
+    /// The library has panicked with this message.
+    #[error("the simulator has crashed: {0}")]
+    Crashed(String),
+}
+
+impl From<PrismError> for SimulationError {
+    fn from(error: PrismError) -> Self {
+        match error {
+            PrismError::ResourceLimit(limit) => {
+                let unit = limit.resource.to_string();
+                Self::TooLarge { operation: limit.operation, required: limit.required, limit: limit.limit, unit }
+            }
+            other => Self::Refused(other),
+        }
+    }
+}
+
+/// Work that is done in steps. All methods are collective: every replica must call them in the same order.
+trait Work {
+    /// Returns the number of steps.
+    fn steps(&self) -> u64;
+    /// Returns the share of the work that the first `steps` steps are.
+    fn share(&self, steps: u64) -> f64;
+    /// Sets the state to that before the first step, or to one that [`Self::save`] has written.
+    fn start(&mut self, saved: Option<&mut dyn Read>) -> Result<(), SimulationError>;
+    fn step(&mut self, step: u64) -> Result<(), SimulationError>;
+    fn save(&mut self, file: &mut dyn Write) -> io::Result<()>;
+    fn finish(&mut self) -> Result<Results, SimulationError>;
+}
+
+/// Simulates a task in this process, without checkpoints and without its time limit.
+///
+/// # Errors
+/// See [`SimulationError`].
+pub fn simulate(task: &Task) -> Result<Outcome, SimulationError> {
+    run(task, &Arc::new(Links::alone()), None, &mut |_| {})
+}
+
+/// Takes part in a simulation, from the newest checkpoint in the replicas' folders.
+pub(crate) fn run(
+    task: &Task,
+    links: &Arc<Links>,
+    folder: Option<&Path>,
+    report: &mut dyn FnMut(&Progress),
+) -> Result<Outcome, SimulationError> {
+    catch_unwind(AssertUnwindSafe(|| run_steps(task, links, folder, report))).unwrap_or_else(|panic| {
+        Err(match panic.downcast::<io::Error>() {
+            Ok(error) => SimulationError::Interrupted(*error),
+            Err(other) => {
+                let text = other.downcast_ref::<&str>().copied().or(other.downcast_ref::<String>().map(String::as_str));
+                SimulationError::Crashed(text.unwrap_or("it gave no reason").to_owned())
+            }
+        })
+    })
+}
+
+fn run_steps(
+    task: &Task,
+    links: &Arc<Links>,
+    folder: Option<&Path>,
+    report: &mut dyn FnMut(&Progress),
+) -> Result<Outcome, SimulationError> {
+    let Task { program, settings, method } = task;
+    let mut work: Box<dyn Work> = match program.compile()? {
+        Compiled::Circuit(circuit) if task.has_one_vector() => Box::new(FinalVector::new(task, circuit, links)),
+        compiled => Box::new(Shots::new(task, compiled, links)),
+    };
+    let identity = || blake3::hash(&serde_json::to_vec(task).unwrap_or_default());
+    let checkpoints = folder.map(|folder| Checkpoints::new(folder, identity(), links));
+    let mut restored = checkpoints.as_ref().map(Checkpoints::restore).transpose()?.flatten();
+    let first = restored.as_ref().map_or(0, |(step, _)| *step);
+    let resumed = restored.is_some().then(|| work.share(first));
+    let mut progress = Progress { done: work.share(first), saved: resumed, resumed, ..Progress::default() };
+    report(&progress);
+    let (start, mut last_saved) = (Instant::now(), Instant::now());
+    let mut exchanges = Exchanges::default();
+    work.start(restored.as_mut().map(|(_, state)| state as &mut dyn Read))?;
+    for step in first..work.steps() {
+        exchanges.count(links, || work.step(step))?;
+        progress.done = work.share(step + 1);
+        let speed = (progress.done - work.share(first)) / start.elapsed().as_secs_f64();
+        progress.seconds_left = Some((1.0 - progress.done) / speed).filter(|left| left.is_finite());
+        // The replicas' clocks differ, so they vote.
+        if let Some(checkpoints) = checkpoints.as_ref().filter(|_| step + 1 < work.steps())
+            && links.all(last_saved.elapsed() >= settings.checkpoint)?
+        {
+            let is_saved = checkpoints.save(step + 1, |file| work.save(file))?;
+            progress.saved = is_saved.then_some(progress.done).or(progress.saved);
+            progress.checkpoint_failed = !is_saved;
+            last_saved = Instant::now();
+        }
+        report(&progress);
+    }
+    Ok(Outcome {
+        results: exchanges.count(links, || work.finish())?,
+        qubits: program.qubits,
+        method: *method,
+        replicas: links.size(),
+        seed: settings.seed,
+        shots: settings.shots,
+        registers: program.registers.iter().rev().map(|register| register.name.clone()).collect(),
+        seconds: start.elapsed().as_secs_f64(),
+        exchange_seconds: exchanges.time.as_secs_f64(),
+        exchange_bytes: exchanges.bytes,
+        resumed,
+    })
+}
+
+/// Returns the library's limits for a task on `replicas` replicas.
+fn limits(task: &Task, replicas: usize) -> Limits {
+    let bytes = task.state_memory(task.program.qubits, replicas as u32);
+    Limits::new().memory_budget_bytes(u64::try_from(bytes).unwrap_or(u64::MAX))
+}
+
+/// The cost of a simulation's exchanges, without that of its checkpoints.
+#[derive(Debug, Default)]
+struct Exchanges {
+    bytes: u64,
+    time: Duration,
+}
+
+impl Exchanges {
+    fn count<T>(&mut self, links: &Links, work: impl FnOnce() -> T) -> T {
+        let (before, result, after) = (links.cost(), work(), links.cost());
+        self.bytes += after.0 - before.0;
+        self.time += after.1 - before.1;
+        result
+    }
+}

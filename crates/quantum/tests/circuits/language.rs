@@ -1,0 +1,269 @@
+use icefield_quantum::{ControlFlow, Program, QasmFile, Settings, Task, simulate};
+use proptest::prelude::*;
+
+use super::{certain, counts, outcome, program, read_with};
+
+#[track_caller]
+fn refusal(source: &str) -> String {
+    read_with(source, &[], QasmFile::default()).unwrap_err().to_string()
+}
+
+#[test]
+fn results_are_written_as_qiskit_writes_them() {
+    let two = "OPENQASM 2.0; include \"qelib1.inc\"; qreg q[3]; creg a[2]; creg b[1]; x q[0]; x q[2];";
+    assert_eq!(certain(&format!("{two} measure q[0] -> a[0]; measure q[1] -> a[1]; measure q[2] -> b[0];")), "1 01");
+    assert_eq!(certain("qubit[3] q; bit unused; x q[0];"), "001", "without measurements, all qubits are measured");
+    let outputs =
+        "const int n = 2; qubit[2] q; bit[n + 1] a; output bit[n] b; x q[1]; a[0] = measure q[1]; b = measure q;";
+    assert_eq!(certain(outputs), "10");
+}
+
+#[test]
+fn the_gates_of_qelib_that_the_library_lacks_are_defined() {
+    assert_eq!(certain("OPENQASM 2.0; qreg q[2]; x q[0]; h q[1]; cu1(pi) q[0], q[1]; h q[1]; u0(1) q[0];"), "11");
+    assert_eq!(certain("OPENQASM 2.0; qreg q[3]; x q[0]; cu3(pi, 0, 0) q[0], q[1]; cu3(pi, 0, 0) q[2], q[0];"), "011");
+    let root = "c3sqrtx q[0], q[1], q[2], q[3];";
+    assert_eq!(certain(&format!("OPENQASM 2.0; qreg q[4]; x q; {root} {root}")), "0111");
+    assert_eq!(certain("OPENQASM 2.0; gate cu1(a) c, t { x t; } qreg q[2]; cu1(0) q[0], q[1];"), "10");
+}
+
+#[test]
+fn a_register_is_compared_with_a_number_of_more_than_64_bits() {
+    let source = |number: u128| {
+        format!(
+            "OPENQASM 2.0; qreg q[2]; creg c[100]; x q[0]; measure q[0] -> c[99]; if (c=={number}) x q[1]; measure q[1] -> c[0];"
+        )
+    };
+    assert!(certain(&source(1 << 99)).ends_with('1'));
+    assert!(certain(&source((1 << 99) + 2)).ends_with('0'));
+    assert_eq!(refusal(&source(1 << 100)), "main.qasm:1: this number has more than the 100 bits of `c`");
+}
+
+#[test]
+fn a_subroutine_takes_registers_and_returns_bits() {
+    let code = "qubit[3] data; qubit[2] helper; bit[2] found; bit[3] result;
+        def parities(qubit[3] d, qubit[2] a) -> bit[2] {
+            bit[2] b;
+            for int i in [0:1] { cx d[i], a[i]; cx d[i + 1], a[i]; }
+            measure a -> b;
+            return b;
+        }
+        reset data; x data[2];
+        found = parities(data, helper);
+        if (found == 1) x data[0]; else if (found == 2) x data[2]; else if (found == 3) x data[1];
+        result = measure data;";
+    assert_eq!(certain(code), "000 10");
+    let wrong = code.replace("parities(data, helper)", "parities(data, data)");
+    assert_eq!(refusal(&wrong), "main.qasm:9: an argument has another number of qubits than the subroutine declares");
+}
+
+#[test]
+fn subroutines_compute_call_each_other_and_return_early() {
+    let code = "const int n = 1; qubit[3] q; bit[3] c;
+        def twice(int k) -> int { return 2 * k; }
+        def flip(qubit[3] r, int k) { x r[twice(k) - n]; }
+        def read(qubit a) -> bit { return measure a; }
+        def choose(bit b) -> int { if (b) { return 7; } return 3; }
+        for int n in [1:1] { flip(q, n); }
+        c[1] = read(q[1]);
+        if (choose(c[1]) == 7) { x q[0]; }
+        if (choose(c[2]) == 3) { x q[2]; }
+        c = measure q;";
+    assert_eq!(certain(code), "111");
+    assert_eq!(certain("def both(int k, qubit[2] r) { x r; x r[k]; } qubit[2] q; both(0) q;"), "10");
+    let last = program("def read(qubit[2] a) -> bit[2] { return measure a; } qubit[2] q; reset q; bit[2] c = read(q);");
+    assert_eq!(last.flow, ControlFlow::Unitary, "a measurement in a subroutine must not make each shot run by itself");
+}
+
+#[test]
+fn a_loop_repeats_until_success() {
+    let code = "qubit q; bit done; bit[2] flags = \"11\"; bool over;
+        def toss(qubit a) -> bit { bit b; reset a; h a; b = measure a; return b; }
+        while (~over) { done = toss(q); over = bool(done); }
+        while (~done) { x q; }
+        flags = \"10\";";
+    assert_eq!(certain(code), "10 1");
+    assert_eq!(
+        certain("qubit[2] q; bit c; x q[0]; for int i in [0:1] { bit k; if (i == 0) k = measure q[0]; c = k; }"),
+        "0"
+    );
+}
+
+#[test]
+fn an_angle_collects_measured_bits() {
+    // Iterative phase estimation of 3/8 of a turn, from the lowest bit to the highest.
+    let code = "qubit q; qubit r; angle[3] c; x r;
+        for int i in [2:-1:0] {
+            c >>= 1;
+            reset q; h q;
+            ctrl @ pow(2 ** i) @ p(tau * 3 / 8) q, r;
+            inv @ p(c) q;
+            h q;
+            measure q -> c[2];
+        }";
+    assert_eq!(certain(code), "011");
+}
+
+#[test]
+fn timing_calibrations_arrays_and_inputs_are_understood() {
+    let timed = "defcalgrammar \"openpulse\"; defcal x $0 { play(drive($0), gaussian(...)); }
+        stretch s; duration d = s - 0.5 * durationof({x $0;});
+        @note this line is no code
+        pragma neither is this
+        box { delay[d] $0; x $1; }";
+    assert_eq!(certain(timed), "10");
+    let arrays =
+        "array[int, 2, 3] table; def last(readonly array[int, #dim=2] t, qubit[3] r) { x r[sizeof(t, 1) - 1]; }
+        qubit[3] q; last(table, q);";
+    assert_eq!(certain(arrays), "100");
+
+    let source = "input float half; input int which; qubit[2] q; rx(2 * half) q[which];";
+    let inputs = [("half".to_owned(), -std::f64::consts::FRAC_PI_2), ("which".to_owned(), 1.0)].into();
+    let given = read_with(source, &[], QasmFile { inputs, ..QasmFile::default() }).unwrap();
+    let counts = simulate(&Task::new(given, Settings::default()).unwrap()).unwrap().results.counts;
+    assert_eq!(counts, [("10".to_owned(), 1024)].into());
+    assert_eq!(refusal(source), "main.qasm:1: the input `half` has no value");
+}
+
+#[test]
+fn includes_stay_in_the_folder() {
+    let read = |source: &str, others: &[(&str, &str)]| {
+        read_with(source, others, QasmFile::default())
+            .map(|program| program.operations)
+            .map_err(|error| error.to_string())
+    };
+    let library = [("lib/a.inc", "include \"b.inc\";"), ("lib/b.inc", "gate two a { x a; y a; }")];
+    assert_eq!(read("include \"lib/a.inc\"; qubit q; two q;", &library), Ok(2));
+    assert_eq!(
+        read("include \"a.inc\"; qubit q;", &[("a.inc", "\n\nx r;")]).unwrap_err(),
+        "a.inc:3: `r` is not declared"
+    );
+    for outside in ["../secret.inc", "/etc/passwd", "lib/../../secret.inc", "/dev/zero"] {
+        let error = read(&format!("include \"{outside}\";"), &[("../secret.inc", "qubit q;")]).unwrap_err();
+        assert!(error.ends_with("is not a file in the circuit's folder"), "{error}");
+    }
+    assert!(read("include \"main.qasm\";", &[]).unwrap_err().contains("go in a circle"));
+
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", folder.path().join("link.inc")).unwrap();
+    std::fs::write(folder.path().join("main.qasm"), "include \"link.inc\";").unwrap();
+    let error = Program::read(&QasmFile { path: folder.path().join("main.qasm"), ..QasmFile::default() }).unwrap_err();
+    assert!(error.message.ends_with("is not a file in the circuit's folder"), "{error}");
+}
+
+#[test]
+fn faults_are_reported_with_their_lines() {
+    let cases = [
+        ("gate g a {\n reset a; }", "3: a gate must be unitary, and `reset` is not"),
+        ("cx q[1],\n q[1];", "3: a gate on q[1] and itself is not unitary"),
+        ("rx(sqrt(-1.0)) q;", "2: `sqrt` produced the non-finite value NaN"),
+        ("opaque magic a;", "2: an opaque gate has no definition, so it cannot be simulated"),
+        ("h q;\nhadamard q;", "3: `hadamard` is not a known gate or statement"),
+        ("h q;\nfor int i in [0:2] {\n x q[i];\n}\nh q;", "4: invalid qubit index 2 (register size: 2)"),
+        (
+            "extern f(int) -> int;\nint a = f(1);",
+            "3: `f` is extern, and a simulation has nothing outside of it to call",
+        ),
+        ("def f(qubit a) { f(a); }\nf(q[0]);", "2: the calls are nested too deeply"),
+        ("def f(qubit a) { x a; }\nctrl @ f(q[0]);", "3: `f` is a subroutine, not a gate"),
+        ("def f() -> bool { return true; }\nwhile (f()) { }", "3: `f` cannot be called in the condition of a `while`"),
+        ("def f(qubit a) { int k = missing; }\nf(q[0]);", "2: unknown identifier `missing` in expression"),
+        ("if (true) {\n x q;", "2: this `{` is never closed"),
+        ("x q", "2: this statement lacks a `;`"),
+    ];
+    for (source, expected) in cases {
+        assert_eq!(refusal(&format!("qubit[2] q;\n{source}")), format!("main.qasm:{expected}"));
+    }
+    assert_eq!(
+        refusal("qubit[2] q; int i = 0; cx q[0], q[i];"),
+        "main.qasm: a gate `cx` on qubit 0 and itself is not unitary"
+    );
+    assert_eq!(refusal("bit c;"), "main.qasm: the program has no qubits");
+}
+
+#[test]
+fn a_lenient_reading_leaves_faulty_lines_out_and_says_so() {
+    let source = "qreg reg[2];\nx reg[0];\nrzz(1) reg[1], reg[1];\nmeasure q[0] -> c[0];\nmeasure q[1] -> c[1];";
+    assert_eq!(refusal(source), "main.qasm:3: a gate on reg[1] and itself is not unitary");
+    let program = read_with(source, &[], QasmFile { lenient: true, ..QasmFile::default() }).unwrap();
+    assert_eq!((program.operations, program.warnings.len()), (1, 2));
+    assert_eq!(program.warnings[1].message, "`q` is not declared, so this line and any like it are left out");
+}
+
+#[test]
+fn an_endless_loop_is_named() {
+    let task = Task::new(program("qubit q; bit c;\n\nwhile (!c) {\n z q; }"), Settings::default()).unwrap();
+    let error = simulate(&task).unwrap_err().to_string();
+    assert!(error.contains("main.qasm:3 has not ended after 100000 steps of one shot"), "{error}");
+}
+
+#[test]
+fn teleportation_arrives() {
+    let code = "qubit[3] q; bit a; bit b; output bit c;
+        ry(1.2) q[0]; h q[1]; cx q[1], q[2]; cx q[0], q[1]; h q[0];
+        a = measure q[0]; b = measure q[1];
+        if (a == 1) z q[2]; if (b == 1) { x q[2]; }
+        ry(-1.2) q[2]; c = measure q[2];";
+    assert_eq!(certain(code), "0");
+    assert_eq!(counts(&code.replace("output ", "")).len(), 4);
+    assert_eq!(outcome(&code.replace("output ", ""), Settings::default()).registers, ["c", "b", "a"]);
+}
+
+const WORDS: [&str; 48] = [
+    "qubit",
+    "bit",
+    "int",
+    "angle",
+    "array",
+    "let",
+    "def",
+    "gate",
+    "if",
+    "else",
+    "for",
+    "in",
+    "while",
+    "box",
+    "return",
+    "measure",
+    "include",
+    "input",
+    "extern",
+    "sizeof",
+    "inv",
+    "creg",
+    "f",
+    "q",
+    "c",
+    "cx",
+    "rx",
+    "0",
+    "2",
+    "\"01\"",
+    "(",
+    ")",
+    "[",
+    "]",
+    "{",
+    "}",
+    ";",
+    ";",
+    ",",
+    "=",
+    "==",
+    "->",
+    "@",
+    "~",
+    "$",
+    "§",
+    "pragma \n",
+    "/*",
+];
+
+proptest! {
+    #[test]
+    fn no_text_makes_the_reader_panic(words in prop::collection::vec(prop::sample::select(&WORDS[..]), 0..14)) {
+        let source = format!("qubit[2] q; bit[2] c; def f(qubit a) -> bit {{ return measure a; }} {};", words.join(" "));
+        let _ = read_with(&source, &[], QasmFile::default());
+    }
+}
