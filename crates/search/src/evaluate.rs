@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Cost, InvalidProblem, Problem, Rule, Violation};
 
-/// Computes the cost of a layout and the hard rules that it breaks, straight from the definitions. This is slow and
-/// shares no code with [`State`](crate::State), so that each can be checked against the other.
+/// Computes the cost of a layout and the hard rules that it breaks, straight from the definitions. This starts from
+/// nothing and shares no code with [`State`](crate::State), so that each can be checked against the other.
 ///
 /// # Errors
 /// The problem does not pass [`Problem::check`], or the layout does not fit it.
 pub fn evaluate(problem: &Problem, layout: &[Option<u32>]) -> Result<(Cost, Vec<Violation>), InvalidProblem> {
     problem.check()?;
     problem.check_layout(layout)?;
-    let view = View { problem, layout };
+    let view = View::new(problem, layout);
     let mut violations = Vec::new();
     view.check_nodes(&mut violations);
     view.check_services(&mut violations);
@@ -26,9 +26,31 @@ pub fn evaluate(problem: &Problem, layout: &[Option<u32>]) -> Result<(Cost, Vec<
 struct View<'a> {
     problem: &'a Problem,
     layout: &'a [Option<u32>],
+    /// The replicas on each node.
+    on_node: Vec<Vec<usize>>,
+    /// The replicas that started on each node and are no longer there.
+    gone_from: Vec<Vec<usize>>,
+    /// The replicas of each service, placed or not.
+    of_service: Vec<Vec<usize>>,
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
+    fn new(problem: &'a Problem, layout: &'a [Option<u32>]) -> Self {
+        let mut on_node = vec![Vec::new(); problem.nodes.len()];
+        let mut gone_from = on_node.clone();
+        let mut of_service = vec![Vec::new(); problem.services.len()];
+        for (index, (replica, node)) in problem.replicas.iter().zip(layout).enumerate() {
+            if let Some(node) = node {
+                on_node[*node as usize].push(index);
+            }
+            if let Some(start) = replica.start.filter(|start| Some(*start) != *node) {
+                gone_from[start as usize].push(index);
+            }
+            of_service[problem.kinds[replica.kind as usize].service as usize].push(index);
+        }
+        Self { problem, layout, on_node, gone_from, of_service }
+    }
+
     fn kind(&self, replica: usize) -> &crate::Kind {
         &self.problem.kinds[self.problem.replicas[replica].kind as usize]
     }
@@ -39,14 +61,12 @@ impl View<'_> {
     }
 
     fn used(&self, node: u32, resource: usize) -> i64 {
-        self.placed().filter(|(_, on)| *on == node).map(|(replica, _)| self.kind(replica).need[resource]).sum()
+        self.on_node[node as usize].iter().map(|replica| self.kind(*replica).need[resource]).sum()
     }
 
     /// Returns the amount that is still held on the node for replicas that have left it.
     fn left(&self, node: u32, resource: usize) -> i64 {
-        let replicas = self.problem.replicas.iter().enumerate();
-        let gone = replicas.filter(|(index, replica)| replica.start == Some(node) && self.layout[*index] != Some(node));
-        gone.map(|(index, _)| self.kind(index).need[resource]).sum()
+        self.gone_from[node as usize].iter().map(|replica| self.kind(*replica).need[resource]).sum()
     }
 
     fn check_nodes(&self, violations: &mut Vec<Violation>) {
@@ -92,7 +112,7 @@ impl View<'_> {
                     .max()
                     .unwrap_or(0)
             };
-            let fills = self.placed().filter(|(_, on)| *on == number).map(|(replica, _)| self.kind(replica));
+            let fills = self.on_node[number as usize].iter().map(|replica| self.kind(*replica));
             let fills: i128 = fills.map(|kind| i128::from(kind.fill) * share(&kind.need)).sum();
             let fill = i128::from(self.problem.fill_scale) * share(&used) * fills / 1_000_000_000_000;
             let fill = fill * i128::from(node.size) / 1_000_000;
@@ -131,8 +151,8 @@ impl View<'_> {
     /// Returns the domain of each placed replica of a service; `None` for those on a node without the label.
     fn domains(&self, service: usize, label: u32) -> Vec<Option<u32>> {
         let label = &self.problem.labels[label as usize];
-        let of_service = self.placed().filter(|(replica, _)| self.kind(*replica).service as usize == service);
-        let domains = of_service.map(|(_, node)| label.domain_of[node as usize]);
+        let nodes = self.of_service[service].iter().filter_map(|replica| self.layout[*replica]);
+        let domains = nodes.map(|node| label.domain_of[node as usize]);
         domains.map(|domain| (domain != crate::NO_DOMAIN).then_some(domain)).collect()
     }
 
@@ -153,6 +173,6 @@ impl View<'_> {
     }
 
     fn size(&self, service: usize) -> i64 {
-        (0..self.layout.len()).filter(|replica| self.kind(*replica).service as usize == service).count() as i64
+        self.of_service[service].len() as i64
     }
 }
