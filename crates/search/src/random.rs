@@ -1,19 +1,19 @@
 /// A small, fast random number generator (xoshiro256++). The same seed gives the same numbers on every machine.
 #[derive(Debug, Clone)]
-pub(crate) struct Random {
+pub struct Random {
     state: [u64; 4],
 }
 
 impl Random {
     /// Creates a generator from a seed.
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         let mut seed = seed;
         Self { state: std::array::from_fn(|_| splitmix(&mut seed)) }
     }
 
     /// Returns the next 64 random bits.
     #[inline]
-    pub(crate) fn next(&mut self) -> u64 {
+    pub fn bits(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
         let c = c ^ a;
@@ -24,8 +24,14 @@ impl Random {
 
     /// Returns a random number below `bound`, or 0 if `bound` is 0. Its bias of 2^-32 does not matter to a search.
     #[inline]
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        (((self.next() >> 32) * bound as u64) >> 32) as usize
+    pub fn below(&mut self, bound: usize) -> usize {
+        (((self.bits() >> 32) * bound as u64) >> 32) as usize
+    }
+
+    /// Returns a random number that is at least 0 and less than 1.
+    #[inline]
+    pub fn fraction(&mut self) -> f64 {
+        (self.bits() >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
 
@@ -44,7 +50,7 @@ mod tests {
     #[test]
     fn follows_the_published_sequence() {
         let mut random = Random { state: [1, 2, 3, 4] };
-        let first = [random.next(), random.next(), random.next()];
+        let first = [random.bits(), random.bits(), random.bits()];
         assert_eq!(first, [41_943_041, 58_720_359, 3_588_806_011_781_223]);
     }
 

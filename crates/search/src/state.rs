@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use self::histogram::Histogram;
 use self::move_counts::MoveCounts;
-pub(crate) use self::quality::Quality;
+pub use self::quality::Quality;
 use self::tallies::Tallies;
 use crate::model::{Model, NOWHERE};
 use crate::{Cost, InvalidProblem, Problem};
@@ -200,7 +200,7 @@ impl<'p> State<'p> {
     }
 
     /// Returns the replicas on the node, in no particular order.
-    pub(crate) fn members(&self, node: u32) -> &[u32] {
+    pub fn members(&self, node: u32) -> &[u32] {
         &self.members[node as usize]
     }
 
@@ -209,7 +209,13 @@ impl<'p> State<'p> {
         &self.place
     }
 
-    pub(crate) fn quality(&self) -> Quality {
+    /// Returns the node's free capacity by resource, which is negative where the capacity is exceeded.
+    pub fn free(&self, node: u32) -> &[i64] {
+        self.margins(node).1
+    }
+
+    /// Returns the breaches and the cost of the layout.
+    pub fn quality(&self) -> Quality {
         Quality { broken: self.broken, excess: self.excess, cost: self.cost }
     }
 

@@ -2,10 +2,11 @@ use crate::Cost;
 
 /// The quality of a layout. Less is better; the fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Quality {
+pub struct Quality {
     /// The number of breaches of all rules except capacities.
-    pub(crate) broken: i64,
+    pub broken: i64,
     /// The sum of all amounts above the capacities.
-    pub(crate) excess: i64,
-    pub(crate) cost: Cost,
+    pub excess: i64,
+    /// The cost.
+    pub cost: Cost,
 }
