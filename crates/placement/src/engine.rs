@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use icefield_search::{Annealing, Solver};
 use icefield_spec::{Amount, Bytes, Cpu, Name, Quota, ReplicaIndex, ServiceName, Size};
 
 use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
@@ -56,7 +57,7 @@ pub(crate) use column::Column;
 use departure::Departures;
 pub(crate) use group::Group;
 pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
-pub use improve::{Cost, Effort, Improvement, Progress};
+pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
 use resource::Resources;
 pub(crate) use side::Side;
 pub(crate) use state::State;
@@ -234,11 +235,30 @@ impl Engine {
     /// Searches for a better placement than that of [`Self::solve`], for as long as `effort` allows, and passes each
     /// new best one to `progress`. Replicas that could stay may move, if that gains more than it costs.
     pub fn improve(&mut self, effort: &Effort<'_>, progress: &mut dyn FnMut(&Progress)) -> Improvement {
+        self.improve_and_report(&[&Annealing], effort, progress)
+    }
+
+    /// Does the same as [`Self::improve`] with several solvers side by side, and takes the best valid placement; of
+    /// equal ones, that of the earlier solver.
+    ///
+    /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is
+    /// refused if it breaks a rule or does not have the cost that its solver claims.
+    pub fn improve_with(&mut self, solvers: &[&dyn Solver], effort: &Effort<'_>) -> Improvement {
+        self.improve_and_report(solvers, effort, &mut |_| ())
+    }
+
+    fn improve_and_report(
+        &mut self,
+        solvers: &[&dyn Solver],
+        effort: &Effort<'_>,
+        progress: &mut dyn FnMut(&Progress),
+    ) -> Improvement {
         self.with_decision(|state, current, unwanted, departures| {
-            let gain = improve::improve(state, effort, departures, progress);
+            let improve::Gain { before, after, steps, results, winner } =
+                improve::improve(state, solvers, effort, departures, progress);
             settle::keep_ports(state, current);
             let Solution { changes, unplaced } = report::report(state, current, unwanted, departures);
-            Improvement { changes, unplaced, before: gain.before, after: gain.after, steps: gain.steps }
+            Improvement { changes, unplaced, before, after, steps, results, winner }
         })
     }
 

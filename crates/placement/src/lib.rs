@@ -100,9 +100,10 @@ extern crate self as icefield_placement;
 mod fleet;
 
 pub use demand::{Demand, driver_of};
-pub use engine::{Cost, Effort, Engine, Improvement, Progress};
+pub use engine::{Cost, Effort, Engine, Improvement, Progress, SolverResult};
 pub use explanation::{Alternative, Exclusion, Explanation, ScorePart};
 pub use host::{Acceptance, Host};
+pub use icefield_search::{Annealing, Solver};
 pub use objective::{Balance, Distances, Moves, Objective, Weight};
 pub use outcome::{Change, ChangeKind, Solution, Unplaced};
 pub use placement::{Assignment, Placement};

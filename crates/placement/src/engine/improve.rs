@@ -1,9 +1,12 @@
+mod contest;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
 
-use icefield_search as search;
+use icefield_search::{self as search, Solver};
 
+use self::contest::Contest;
 use super::departure::{Departure, Departures};
 use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::lower::{Lowered, Purpose, lower};
@@ -71,50 +74,91 @@ pub struct Improvement {
     pub before: Cost,
     /// The cost of the placement after `changes`.
     pub after: Cost,
-    /// The number of changes that were considered.
+    /// The number of changes that were considered, by all solvers together.
     pub steps: u64,
+    /// The result of each solver, in the order in which they were given.
+    pub results: Vec<SolverResult>,
+    /// The solver whose placement `changes` leads to; `None` if none found a better one.
+    pub winner: Option<&'static str>,
 }
 
-/// The cost before and after a search, and the number of steps.
-#[derive(Debug, Clone, Copy, Default)]
+/// The result of one of the solvers that ran side by side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SolverResult {
+    /// The solver's name.
+    pub solver: &'static str,
+    /// The cost of its placement, within the limit of moves; `None` if the placement was refused. A solver that found
+    /// nothing better has the cost [`Improvement::before`].
+    pub cost: Option<Cost>,
+    /// The number of replicas that its placement moves, beyond what [`Engine::solve`](crate::Engine::solve) does.
+    pub moves: usize,
+}
+
+/// An [`Improvement`] without its changes.
+#[derive(Debug, Clone, Default)]
 pub(super) struct Gain {
     pub(super) before: Cost,
     pub(super) after: Cost,
     pub(super) steps: u64,
+    pub(super) results: Vec<SolverResult>,
+    pub(super) winner: Option<&'static str>,
 }
 
-/// Moves placed replicas to better nodes, within the limits of `effort`, and adds the reasons to `departures`.
+/// Moves placed replicas to the best valid layout that a solver finds within the limits of `effort`, and adds the reasons
+/// to `departures`. Only the first solver reports to `progress`.
 pub(super) fn improve(
     state: &mut State,
+    solvers: &[&dyn Solver],
     effort: &Effort<'_>,
     departures: &mut Departures,
     progress: &mut dyn FnMut(&Progress),
 ) -> Gain {
-    let Some(lowered) = lower(state, Purpose::Improve) else { return Gain::default() };
+    let refused = |solver: &&dyn Solver| SolverResult { solver: solver.name(), cost: None, moves: 0 };
+    let mut gain = Gain { results: solvers.iter().map(refused).collect(), ..Gain::default() };
+    let Some(lowered) = lower(state, Purpose::Improve) else { return gain };
     let Lowered { problem, layout, unit, .. } = &lowered;
     let cost = |cost: search::Cost| Cost(cost.amount.saturating_mul(*unit));
-    let Ok(before) = search::State::new(problem, layout).map(|start| cost(start.cost())) else {
-        return Gain::default();
-    };
-    let unchanged = Gain { before, after: before, steps: 0 };
-    let search = search::Effort {
-        seed: effort.seed,
-        threads: effort.threads,
-        steps: effort.steps,
-        stop: effort.stop,
-        spent: effort.spent,
-    };
+    let Some(contest) = Contest::new(problem, layout) else { return gain };
+    gain.before = cost(contest.start_cost());
+    gain.after = gain.before;
     let mut on_progress = |seen: &search::Progress| progress(&Progress { cost: cost(seen.cost), steps: seen.steps });
-    let Ok(found) = search::improve(problem, layout, &search, &mut on_progress) else { return unchanged };
-    let most = effort.moves.unwrap_or(usize::MAX);
-    let Some((better, after)) = pruned(problem, layout, &found.assignment, most) else {
-        return Gain { steps: found.steps, ..unchanged };
-    };
-    let after = cost(after);
-    if after < before && carry_out(state, &lowered, &better, departures, &Departure::Improves) {
-        return Gain { before, after, steps: found.steps };
+    let entries = contest.run(solvers, effort, &mut on_progress);
+    gain.steps = entries.iter().map(|entry| entry.steps).fold(0, u64::saturating_add);
+    let mut better = Vec::new();
+    for (at, entry) in entries.into_iter().enumerate() {
+        let Some((found, after)) = entry.layout else { continue };
+        gain.results[at].cost = Some(cost(after).min(gain.before));
+        if cost(after) < gain.before {
+            gain.results[at].moves = layout.iter().zip(&found).filter(|(before, after)| before != after).count();
+            better.push((cost(after), at, found));
+        }
     }
-    Gain { steps: found.steps, ..unchanged }
+    better.sort_by_key(|(after, at, _)| (*after, *at));
+    // Losers are tried too, so that no result shows the cost of a layout that the engine would refuse.
+    let mut candidates = Vec::new();
+    for (rank, (after, at, found)) in better.into_iter().enumerate() {
+        if rank == 0 || would_carry_out(state, &lowered, &found) {
+            candidates.push((after, at, found));
+        } else {
+            gain.results[at] = refused(&solvers[at]);
+        }
+    }
+    for (after, at, found) in candidates {
+        if carry_out(state, &lowered, &found, departures, &Departure::Improves) {
+            (gain.after, gain.winner) = (after, Some(solvers[at].name()));
+            break;
+        }
+        gain.results[at] = refused(&solvers[at]);
+    }
+    gain
+}
+
+/// True if [`carry_out`] accepts the layout. The state is the same afterwards.
+fn would_carry_out(state: &mut State, lowered: &Lowered, layout: &[Option<u32>]) -> bool {
+    let mark = state.mark();
+    let is_accepted = carry_out(state, lowered, layout, &mut Departures::new(), &Departure::Improves);
+    state.undo_to(mark);
+    is_accepted
 }
 
 /// Returns `better` without the moves that gain nothing, and its cost. If more than `most` moves are left, those that

@@ -12,6 +12,7 @@ mod greedy;
 mod priorities;
 mod properties;
 mod remedy;
+mod solvers;
 mod traffic;
 
 use proptest::prelude::ProptestConfig;
