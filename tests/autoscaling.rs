@@ -105,6 +105,11 @@ fn after_two_days_replicas_are_ordered_before_the_rush_with_python() {
         std::thread::sleep(std::time::Duration::from_millis(500));
         events(&environment).contains("earlier days say that the load will need them within")
     });
+    // A plan is outdated by each change of the number, and there is nothing to reserve during a rush.
+    wait_for("room for the next rush", || {
+        let plan = environment.run(["rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
+        plan.contains("to reserve: room for") && environment.ok(["status"]).contains("reserved: room for")
+    });
     let replay = environment.ok(["replay", "web", "--days", "3"]);
     assert!(
         ["fixed", "HPA", "VPA", "predictive", "Icefield", "Proposed: replicas = "]

@@ -45,6 +45,7 @@ mod peers;
 mod placing;
 mod pools;
 mod push;
+mod quantum;
 mod reach;
 mod replacing;
 mod rollouts;

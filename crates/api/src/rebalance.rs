@@ -1,5 +1,5 @@
 use icefield_placement::Change;
-use icefield_spec::Timestamp;
+use icefield_spec::{Millis, Name, ServiceName, Size, SolverChoice, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,11 +15,19 @@ pub struct RebalanceRequest {
     /// The most replicas that may move; by default a tenth of the placed ones, but at least 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moves: Option<u32>,
+    /// The solvers; `search` by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub solver: Option<SolverChoice>,
+    /// The time within which expected replicas get room reserved: at most [`Self::FURTHEST`]; none by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ahead: Option<Millis>,
 }
 
 impl RebalanceRequest {
     /// The longest search, in seconds.
     pub const LONGEST: u64 = 60;
+    /// The longest time for which room is reserved: a day.
+    pub const FURTHEST: Millis = Millis::new(24 * 3_600_000);
 }
 
 /// A proposal for a better layout. Nothing moves until it is started.
@@ -35,6 +43,63 @@ pub struct RebalanceProposal {
     pub after: f64,
     /// The changes; empty if no better layout was found.
     pub changes: Vec<Change>,
+    /// The room for expected replicas once the changes are made. Both costs count these replicas.
+    #[serde(default)]
+    pub reservations: Vec<Reservation>,
+    /// The number of expected replicas for which there is no room.
+    #[serde(default)]
+    pub unreserved: u32,
+    /// The result of each solver.
+    #[serde(default)]
+    pub solvers: Vec<SolverOutcome>,
+    /// The measurements that went into it.
+    #[serde(default)]
+    pub measured: MeasuredInputs,
+}
+
+/// The result of one solver.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SolverOutcome {
+    /// Its name.
+    pub solver: String,
+    /// The cost of its layout, in points; absent if the checker has refused it.
+    pub cost: Option<f64>,
+    /// The number of replicas that its layout moves.
+    pub moves: u32,
+    /// True if its layout is the proposed one.
+    pub won: bool,
+}
+
+/// The numbers of measurements that a proposal has taken into account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MeasuredInputs {
+    /// The services whose use of processors is known.
+    pub usage: u32,
+    /// The services with measured traffic.
+    pub traffic: u32,
+    /// The nodes that are avoided for their risk of failing.
+    pub risks: u32,
+    /// The services that are expected to need more replicas.
+    pub forecasts: u32,
+}
+
+/// Room on a node that is kept for one replica which a service is expected to need.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Reservation {
+    /// The service.
+    pub service: ServiceName,
+    /// The node.
+    pub node: Name,
+    /// The room.
+    pub size: Size,
+    /// The time at which it is given up, in milliseconds since 1970 (UTC).
+    pub until: Timestamp,
+}
+
+impl Reservation {
+    /// The most reservations in a cluster.
+    pub const MAX: usize = 1_000;
 }
 
 /// Starts to carry out a proposal.
@@ -45,9 +110,12 @@ pub struct RebalanceStart {
     pub version: StateVersion,
     /// The proposal's changes, or some of them.
     pub changes: Vec<Change>,
+    /// The proposal's reservations, or some of them. They replace those in force.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<Reservation>,
 }
 
-/// Stops the rebalancing that is under way. Replicas that have moved stay where they are.
+/// Stops the rebalancing that is under way, and gives up all reservations. Replicas that have moved stay where they are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStop {}

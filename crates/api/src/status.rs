@@ -35,6 +35,9 @@ pub struct Status {
     /// The rebalancing that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceStatus>,
+    /// The room that is kept for expected replicas.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<crate::Reservation>,
     /// The nodes that went silent together and are therefore not declared lost for a while.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldStatus>,

@@ -89,6 +89,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             },
             Figure::Talk(arguments) => print(common, &placement::measure_talk(arguments)),
             Figure::Time(arguments) => print(common, &time::measure(common, arguments).await?),
+            Figure::Quantum(arguments) => print(common, &crate::quantum::measure(arguments).await?),
             Figure::Roadef(roadef) => print(common, &roadef::measure(roadef)?),
             Figure::Day(arguments) => {
                 let day = day::live(common, arguments)?;

@@ -25,6 +25,7 @@ mod node_kill;
 mod placement;
 mod processes;
 mod push;
+mod quantum;
 mod raft_writes;
 mod random;
 mod replica_kill;
@@ -277,6 +278,9 @@ enum Figure {
     /// Error bounds of clocks (goal all of 10,000 hold), gates in a guest (goal no frame of 4,000 outside its window), and gate
     /// schedules (goals 1 s for 1,000 flows, and as many as tsnkit finds in a tenth of its time). Needs chrony, QEMU and tsnkit
     Time(time::TimeArguments),
+    /// Quantum circuits beside qulacs and Qiskit Aer (goal: as fast, and the same results), split over processes, and the Ising
+    /// solvers on cuts (goal: the best known) and on placement
+    Quantum(quantum::QuantumArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
     /// and real clients are served meanwhile; exit code 1 otherwise
     Abuse {

@@ -80,3 +80,10 @@ fn error_bounds_contain_the_true_time_with_chrony() {
         assert!(scenario["outside"] == 0 && scenario["closest"].as_f64() > Some(0.2), "{figure:#}");
     }
 }
+
+#[test]
+fn a_state_that_is_split_over_processes_gives_equal_results() {
+    let figure = measure(&["quantum", "--only", "split", "--qubits", "12", "--runs", "1"]);
+    let runs = figure["split"].as_array().unwrap();
+    assert!(runs.len() == 6 && runs.iter().all(|run| run["equal"] == true), "{figure:#}");
+}

@@ -3,7 +3,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The groups of commands, and the commands in each, in the order in which people need them.
-pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
     ("Start here", &["dev", "check", "docs", "login", "import", "completions"]),
     ("Look at a cluster", &["status", "watch", "logs", "explain", "events", "history", "show", "diff"]),
     ("See how well it does", &["dashboard", "kpi", "metrics", "forecast", "replay"]),
@@ -13,6 +13,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
         &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build"],
     ),
     ("Deploy from git, team by team", &["git", "follow", "declaration"]),
+    ("Simulate quantum circuits", &["quantum"]),
     (
         "Set up machines",
         &[

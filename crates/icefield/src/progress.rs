@@ -255,6 +255,7 @@ pub(crate) mod tests {
         };
         Status {
             schema: 1,
+            reservations: Vec::new(),
             index: 1,
             cluster: None,
             api: String::new(),

@@ -59,10 +59,12 @@ fn every_example_works() {
 #[test]
 fn every_parameter_takes_what_it_says_it_takes() {
     // Some parameters exclude each other. A daemon has neither a number of replicas nor a spread, and cannot be a
-    // singleton. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). The others are two ways to
+    // singleton or a gang. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). The others are two ways to
     // say the same.
-    let excluded: [&[&str]; 2] =
-        [&["daemon", "percent", "confirm", "flake"], &["replicas", "spread", "singleton", "count", "hold", "nixpkgs"]];
+    let excluded: [&[&str]; 2] = [
+        &["daemon", "percent", "confirm", "flake"],
+        &["replicas", "spread", "singleton", "gang", "count", "hold", "nixpkgs"],
+    ];
     for function in docs() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {

@@ -251,7 +251,9 @@ impl Collector<'_, '_> {
                     }
                     self.writer.guest(&what, system, machine)?
                 }
-                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} | Run::Mesh {} => continue,
+                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} | Run::Mesh {} | Run::Quantum { .. } => {
+                    continue;
+                }
             };
             self.add(kind, name, system, files, inputs);
         }

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Service, Unit};
+use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Run, Service, Unit};
 
 /// Identical replicas of one service revision that must run.
 ///
@@ -38,12 +38,15 @@ pub struct Demand {
     /// True if these replicas run beside the service's own ones for a while, as during a blue/green rollout. They are
     /// spread separately: neither kind takes the other into account.
     pub beside: bool,
+    /// True if room was kept for these replicas and is free now. They are placed before others of their priority, which could take it.
+    pub had_reservation: bool,
 }
 
-/// Returns the driver that the node's agent must have for `unit`. Only NixOS modules, containers and virtual machines need one;
-/// all other units can be placed on every node.
+/// Returns the driver that the node's agent must have for `unit`. Only NixOS modules, containers, virtual machines and quantum
+/// runs need one; all other units can be placed on every node.
 pub fn driver_of(unit: &Unit) -> Option<&'static str> {
-    (unit.run.is_node_wide() || unit.run.is_sandboxed()).then(|| unit.run.driver())
+    (unit.run.is_node_wide() || unit.run.is_sandboxed() || matches!(unit.run, Run::Quantum { .. }))
+        .then(|| unit.run.driver())
 }
 
 impl Demand {
@@ -65,6 +68,7 @@ impl Demand {
             ties: BTreeMap::new(),
             survives_loss: service.daemon || unit.is_tied(),
             beside: false,
+            had_reservation: false,
         }
     }
 

@@ -30,6 +30,7 @@ mod explain;
 mod feed;
 mod fewest;
 mod fit;
+mod gang;
 mod group;
 mod id;
 mod id_map;

@@ -25,6 +25,7 @@
 //! | `max` of a spread | all | each domain has at most this many replicas |
 //! | `max_skew` of a spread | arriving | no domain has more than this many replicas above the domain with the fewest |
 //! | `min_domains` of a spread | all | once all replicas are placed, they are in at least this many domains |
+//! | gang | arriving | all unplaced replicas of the service's revision find a node, and nothing is evicted unless they do |
 //! | tie | all | a replica with a volume, or of a daemon, is on one certain node |
 //!
 //! Rules that count a service's replicas count those of all its revisions. A replica that moves needs the resources in

@@ -85,7 +85,7 @@ fn no_setting_is_lost_in_silence() {
         | replicas = auto(max = 3) | volumes = {"v": volume()} | volumes = {"v": rbd("p", "i")} | env = {"A": "b"} | uses = ["other"]
         | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | keep_with = ["other"] | keep_from = ["other"]
         | tolerate = ["a"] | layout = "packed" | move_cost = 1 | priority = 1 | singleton = True | restart = "never" | drain = "9s"
-        | talks_to = {"other": "1MiB"}
+        | talks_to = {"other": "1MiB"} | gang = True
         | after = ["other"] | stop = signal("QUIT") | stop_grace = "1s" | metrics = http("/", port = "http") | health = tcp("http")
         | health = command(["true"]) | health = grpc("http") | process = process(umask = "077") | process = process(nice = 1)
         | process = process(limits = {"core": 0}) | process = process(workdir = "/a") | process = process(read_only_root = True)

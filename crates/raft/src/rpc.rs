@@ -46,7 +46,7 @@ pub const TO_HEADER: &str = "icefield-to";
 /// The version of the commands in the log. It rises with each new kind of command and each new effect of an existing
 /// one, because these may be used only when all servers know them. Servers report their version in the answer to
 /// [`Rpc::Alive`]; the first versions reported nothing.
-pub(super) const COMMANDS_VERSION: u32 = 15;
+pub(super) const COMMANDS_VERSION: u32 = 16;
 
 /// The first version that reads every kind of command. Version 4 changes how the state stores their outcomes, version 5
 /// the names of services, version 6 reads more settings of them, version 7 moves volumes and reads log sinks, version 8

@@ -112,7 +112,7 @@ pub use nanos::Nanos;
 pub use nix::{Closures, NixFile, NixSource, NixText};
 pub use objective::{InvalidPercent, MetricsEndpoint, Objective, Percent};
 pub use package::Package;
-pub use policy::{Balance, Policy, RiskPolicy, SoftReserve};
+pub use policy::{Balance, Policy, RebalanceRule, RiskPolicy, SoftReserve, SolverChoice};
 pub use port::{InvalidPortRange, Port, PortClaim, PortRange, Protocols};
 pub use privilege::Privilege;
 pub use probe::{Health, Probe};

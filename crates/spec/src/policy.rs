@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Amount;
+use crate::{Amount, Millis};
 
 /// The settings that apply to the placement of all services.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -21,6 +21,47 @@ pub struct Policy {
     /// The treatment of nodes that show signs of failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub risks: Option<RiskPolicy>,
+    /// The rule by which the cluster rebalances itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebalance: Option<RebalanceRule>,
+}
+
+/// A rule that makes and accepts plans as `icefield rebalance` does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RebalanceRule {
+    /// The time between two plans. Each reserves room for the load that is expected within twice this time.
+    pub every: Millis,
+    /// The points that the moves of a plan must save, unless they make room for its reservations.
+    pub min_gain: u32,
+    /// The solvers that look for the plan.
+    pub solver: SolverChoice,
+}
+
+impl RebalanceRule {
+    /// The shortest and the longest time between two plans.
+    pub const EVERY: std::ops::RangeInclusive<Millis> = Millis::new(10_000)..=Millis::new(12 * 3_600_000);
+}
+
+/// The solvers that look for a better layout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum SolverChoice {
+    /// All of them side by side. The best valid layout wins.
+    Auto,
+    /// Simulated annealing on the layout itself, which wins all measured comparisons.
+    #[default]
+    Search,
+    /// Simulated bifurcation on Ising models of parts of the layout.
+    Bifurcation,
+    /// The quantum approximate optimisation algorithm, simulated, on very small parts.
+    Qaoa,
+}
+
+impl SolverChoice {
+    /// All choices, each with its word.
+    pub const ALL: [(&'static str, Self); 4] =
+        [("auto", Self::Auto), ("search", Self::Search), ("bifurcation", Self::Bifurcation), ("qaoa", Self::Qaoa)];
 }
 
 /// The treatment of nodes that show signs of failing.

@@ -36,6 +36,9 @@ pub struct Rules {
     /// Soft: the cost of moving a running replica, in points. The default is a hundredth of a point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_cost: Option<u32>,
+    /// Hard: the replicas that are on no node are placed all at once, or not at all. Those that run stay.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gang: bool,
 }
 
 impl Rules {

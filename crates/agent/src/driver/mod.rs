@@ -10,6 +10,7 @@ mod nix;
 mod nixos;
 mod package;
 mod proxy;
+mod quantum;
 pub(crate) mod sandbox;
 mod search;
 
@@ -45,6 +46,7 @@ const DRIVERS: &[&dyn Driver] = &[
     &microvm::CONTAINER_FIRECRACKER,
     &proxy::ProxyDriver::Gateway,
     &proxy::ProxyDriver::Mesh,
+    &quantum::QuantumDriver,
 ];
 
 /// The contract between the agent and the code for one kind of unit.

@@ -188,6 +188,7 @@ impl Surroundings<'_> {
                     ties: BTreeMap::new(),
                     survives_loss: false,
                     beside: is_beside(pod),
+                    had_reservation: false,
                 };
                 classes.push((pod, demand));
                 classes.len() - 1

@@ -12,7 +12,7 @@ use crate::{State, changed_keys};
 pub(super) struct ChangedNodes {
     nodes: OrdMap<Name, NodeRecord>,
     enrolled: OrdMap<Identity, Enrolment>,
-    /// The nodes that had a risk or a trouble, or were named by the caller.
+    /// The nodes that had a risk, a reservation or a trouble, or were named by the caller.
     unusual: BTreeSet<Name>,
 }
 
@@ -21,7 +21,8 @@ impl ChangedNodes {
     /// are unusual in a way that the state does not show.
     pub(super) fn take<'a>(&mut self, state: &'a State, observed: impl Iterator<Item = &'a Name>) -> BTreeSet<Name> {
         let troubled = state.troubles.all().iter().map(|trouble| trouble.machine.name());
-        let unusual: BTreeSet<Name> = observed.chain(state.risks.keys()).chain(troubled).cloned().collect();
+        let unusual: BTreeSet<Name> =
+            observed.chain(state.risks.keys()).chain(state.reservations.held.keys()).chain(troubled).cloned().collect();
         let mut due = &self.unusual | &unusual;
         due.extend(changed_keys(&self.nodes, &state.nodes).cloned());
         due.extend(changed_keys(&self.enrolled, &state.trust.enrolled).map(|machine| machine.name().clone()));

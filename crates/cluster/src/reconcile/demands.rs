@@ -62,6 +62,7 @@ impl Demands {
                     cpu,
                     memory,
                     beside,
+                    had_reservation: state.reservations.claimed.contains(name),
                     ..self.demand(revision, &planned.unit, service, indexes, ties)
                 });
             }

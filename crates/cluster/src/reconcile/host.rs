@@ -1,8 +1,9 @@
 use icefield_placement::{Acceptance, Host};
-use icefield_spec::{CLOCK_LABEL, FleetNode, Name, Nanos, Spec};
+use icefield_spec::{CLOCK_LABEL, FleetNode, Name, Nanos, Size, Spec};
 
 use crate::State;
 use crate::state::NodeRecord;
+use crate::state::reservations::add;
 
 /// The treatment of nodes that are declared and have not joined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     host.labels.extend(clock.map(clock_label));
     host.drivers = Some(record.drivers.iter().cloned().collect());
     host.acceptance = acceptance(state, &node.name, record);
+    let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
+    Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));
     Some(host)
 }
 

@@ -1,15 +1,23 @@
-use icefield_api::{RebalanceProposal, SCHEMA};
-use icefield_placement::{Change, Effort, Engine, Improvement};
+use std::collections::BTreeMap;
+
+use icefield_api::{MeasuredInputs, RebalanceProposal, SCHEMA, SolverOutcome};
+use icefield_placement::{Change, Cost, Effort, Engine, Improvement, Solver, SolverResult};
 
 use super::demands::Demands;
 use super::desired_replicas::DesiredReplicas;
 use super::fitting::fitting;
 use super::host::UnjoinedNodes;
+use super::outlook::{Outlook, Placeholders};
 use super::placing::engine;
 use crate::State;
+use crate::state::Reservations;
 
-/// The limits for the search for a better layout.
+/// The inputs and limits of the search for a better layout.
 pub struct Search<'a> {
+    /// The solvers, which run side by side.
+    pub solvers: &'a [&'a dyn Solver],
+    /// The measured use and the expected load.
+    pub outlook: &'a Outlook,
     /// The most replicas that may move. The default is a tenth of the placed replicas, and at least 10.
     pub moves: Option<u32>,
     /// The number of threads.
@@ -20,7 +28,7 @@ pub struct Search<'a> {
     pub spent: &'a (dyn Fn() -> f64 + Sync),
 }
 
-/// Searches for a better layout.
+/// Searches for a better layout, and for room for the expected replicas.
 ///
 /// # Errors
 /// The state does not allow a rebalancing now; the text says why.
@@ -39,37 +47,102 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
              by `icefield rebalance --stop`"
         ));
     }
-    let mut engine = engine(state, UnjoinedNodes::Absent);
-    if !engine.solve().changes.is_empty() {
+    if !engine(state, UnjoinedNodes::Absent).solve().changes.is_empty() {
         return Err("replicas are being placed at the moment; try again in a second".into());
     }
-    pin_singletons(&mut engine, state);
+    let state = &without_reservations(state);
+    let proposal = search_with(state, search, search.outlook, None);
+    if proposal.reservations.is_empty() || check(state, &proposal.changes).is_ok() {
+        return Ok(proposal);
+    }
+    // The moves keep a rule only together with replicas that do not exist yet. The time is spent, so this search is short.
+    let outlook = Outlook { expected: BTreeMap::new(), ..search.outlook.clone() };
+    let unreserved = proposal.unreserved + proposal.reservations.len() as u32;
+    Ok(RebalanceProposal {
+        unreserved,
+        ..search_with(state, &Search { stop: &|| false, ..*search }, &outlook, Some(100_000))
+    })
+}
+
+/// Returns the state as a new plan finds it, which replaces all reservations.
+fn without_reservations(state: &State) -> State {
+    State { reservations: Reservations::default(), ..state.clone() }
+}
+
+fn search_with(state: &State, search: &Search<'_>, outlook: &Outlook, steps: Option<u64>) -> RebalanceProposal {
+    let (mut engine, placeholders) = engine_with(state, outlook);
     let moves = search.moves.unwrap_or_else(|| default_moves(state));
     let effort = Effort {
         seed: state.version.get(),
         threads: search.threads,
-        steps: None,
+        steps,
         moves: Some(usize::try_from(moves).unwrap_or(usize::MAX)),
         stop: search.stop,
         spent: Some(search.spent),
     };
-    let Improvement { changes, before, after, .. } = engine.improve(&effort, &mut |_| {});
-    let before = before.points();
-    let after = after.points();
-    Ok(RebalanceProposal { schema: SCHEMA, version: state.version, before, after, changes })
+    let Improvement { mut changes, before, after, results, winner, .. } = engine.improve_with(search.solvers, &effort);
+    let reservations = placeholders.reserve(&mut changes, outlook.until);
+    let outcome = |result: &SolverResult| SolverOutcome {
+        solver: result.solver.to_owned(),
+        cost: result.cost.map(Cost::points),
+        moves: u32::try_from(result.moves).unwrap_or(u32::MAX),
+        won: Some(result.solver) == winner,
+    };
+    let solvers: Vec<SolverOutcome> = results.iter().map(outcome).collect();
+    if let Some(credit) = credit(before.points(), &solvers) {
+        changes.iter_mut().for_each(|change| change.reason = format!("{}; {credit}", change.reason));
+    }
+    let measured = MeasuredInputs {
+        usage: outlook.usage.len() as u32,
+        traffic: state.services.keys().filter(|name| !state.measured_traffic(name).is_empty()).count() as u32,
+        risks: state.risks.keys().filter(|node| state.avoided(node).is_some()).count() as u32,
+        forecasts: outlook.expected.len() as u32,
+    };
+    RebalanceProposal {
+        schema: SCHEMA,
+        version: state.version,
+        before: before.points(),
+        after: after.points(),
+        changes,
+        unreserved: (placeholders.len() - reservations.len()) as u32,
+        reservations,
+        solvers,
+        measured,
+    }
 }
 
-/// Keeps singletons where they are, because a singleton that moves is down for a while.
-fn pin_singletons(engine: &mut Engine, state: &State) {
-    let Some(spec) = state.spec.as_deref() else { return };
+/// Says which solver has won and by how much, for the reasons of moves, which `explain` shows.
+fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
+    let winner = solvers.iter().find(|own| own.won)?;
+    let cost = winner.cost?;
+    let others = solvers.iter().filter(|own| !own.won).filter_map(|own| Some((own.cost?, &own.solver)));
+    let lead = match others.min_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((next, solver)) if next > cost => format!(", {:.2} more than that of {solver}", next - cost),
+        Some((_, solver)) => format!(", as does that of {solver}"),
+        None => String::new(),
+    };
+    Some(format!("{} found the layout, which saves {:.2} points{lead}", winner.solver, before - cost))
+}
+
+/// Creates an engine that also knows the outlook.
+fn engine_with(state: &State, outlook: &Outlook) -> (Engine, Placeholders) {
+    let (mut engine, mut placeholders) = (engine(state, UnjoinedNodes::Absent), Placeholders::default());
+    let Some(spec) = state.spec.as_deref() else { return (engine, placeholders) };
+    outlook.price_usage(&mut engine, state, spec);
     let demands = Demands::of(spec);
-    for (name, service) in spec.services.iter().filter(|(_, service)| service.unit.is_singleton()) {
+    for (name, service) in &spec.services {
         let Some(record) = state.services.get(name) else { continue };
-        let placed = state.placed.placement().service(name.as_str());
         let mut wanted = DesiredReplicas::default();
-        wanted.set(state, name, placed.map(|(index, assignment)| (index, assignment.node.clone())).collect());
-        engine.set_service(name.clone(), demands.make(state, &wanted, name, service, record));
+        // A singleton stays where it is, because it is down for a while if it moves.
+        if service.unit.is_singleton() || service.daemon {
+            let placed = state.placed.placement().service(name.as_str());
+            wanted.set(state, name, placed.map(|(index, assignment)| (index, assignment.node.clone())).collect());
+        }
+        let mut own = demands.make(state, &wanted, name, service, record);
+        outlook.extend(name, &mut own, &mut placeholders);
+        engine.set_service(name.clone(), own);
     }
+    (engine, placeholders)
 }
 
 /// Returns a tenth of the number of replicas, and at least ten.
@@ -79,5 +152,5 @@ fn default_moves(state: &State) -> u32 {
 
 /// Checks that the changes of a proposal still fit, and returns them with the ports that the replicas get.
 pub fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, String> {
-    fitting(&mut engine(state, UnjoinedNodes::Absent), state.placed.placement(), changes)
+    fitting(&mut engine(&without_reservations(state), UnjoinedNodes::Absent), state.placed.placement(), changes)
 }

@@ -45,6 +45,7 @@ struct NodeInputs {
     reported: Option<MachineFacts>,
     risk: Option<RiskLevel>,
     clock_error: Option<icefield_spec::Nanos>,
+    reserved: Size,
 }
 
 /// The facts that a service's demands were made from, besides its declaration and the placement.
@@ -53,6 +54,7 @@ struct ServiceInputs {
     record: ServiceRecord,
     ties: BTreeMap<ReplicaIndex, Name>,
     traffic: BTreeMap<ServiceName, Bytes>,
+    had_reservation: bool,
 }
 
 /// The services whose replicas were placed, moved or removed.
@@ -82,6 +84,7 @@ impl NodeInputs {
             reported,
             risk: state.avoided(node),
             clock_error: record.clock.and_then(|_| state.clock_error(node)),
+            reserved: state.reservations.on(node),
         })
     }
 }
@@ -334,8 +337,10 @@ impl IncrementalPlanner {
             let redeclared = before.is_some_and(|before| before.services.get(name) != Some(service));
             let previous = self.services.get(name);
             let traffic = state.measured_traffic(name);
+            let had_reservation = state.reservations.claimed.contains(name);
             let fresh = all
                 || redeclared
+                || previous.is_some_and(|previous| previous.had_reservation != had_reservation)
                 || previous.is_none_or(|previous| previous.record != *record || previous.traffic != traffic);
             let ties = if !service.daemon {
                 self.wanted.remove(name);
@@ -352,7 +357,8 @@ impl IncrementalPlanner {
             if fresh || rolling || previous.is_none_or(|previous| previous.ties != ties) {
                 let made = demands.make(state, &self.wanted, name, service, record);
                 self.engine.set_service(name.clone(), made);
-                self.services.insert(name.clone(), ServiceInputs { record: record.clone(), ties, traffic });
+                self.services
+                    .insert(name.clone(), ServiceInputs { record: record.clone(), ties, traffic, had_reservation });
             }
         }
     }

@@ -10,8 +10,8 @@ use super::evacuations::{self, FailedEvacuations};
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use super::{
-    Config, bases, clocks, drain, health, holders, jobs, leases, moves, pushes, rebalance, risks, rollouts, sizes,
-    stranded, troubles, trust,
+    Config, bases, clocks, drain, health, holders, jobs, leases, moves, pushes, rebalance, reservations, risks,
+    rollouts, sizes, stranded, troubles, trust,
 };
 use crate::observe::{ForeignPorts, Observations};
 use crate::{Command, State};
@@ -184,6 +184,9 @@ impl Reconciler {
         });
         match placing {
             Some((changes, placing)) if !placing.settled => {
+                if let Some(release) = reservations::in_the_way(state, &changes, &placing.unplaced, now) {
+                    return (vec![release], None);
+                }
                 let changes = self.batches.begin(changes);
                 (vec![Command::Place { at: now, seen: state.version, changes }], Some(placing))
             }
@@ -208,6 +211,9 @@ impl Reconciler {
                 }
                 if commands.is_empty() {
                     commands.extend(risks::due(state, seen, &mut self.planner, &mut self.escaping, now));
+                }
+                if commands.is_empty() {
+                    commands.extend(reservations::due(state, &mut self.planner, now));
                 }
                 if commands.is_empty() {
                     commands.extend(rebalance::due(state, seen, &mut self.planner, &mut self.tried, now));

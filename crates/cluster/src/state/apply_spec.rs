@@ -130,6 +130,7 @@ impl State {
         self.declare_bases(version, at, before.as_deref(), &mut events);
         self.declare_jobs(at, before.as_deref());
         self.end_rebalance(None, &mut events);
+        self.reservations.follow(before.as_deref(), &spec);
         let known: BTreeSet<ServiceName> = self.services.keys().cloned().collect();
         self.forget_units(&known);
         self.tie_placed();

@@ -368,8 +368,23 @@ pub enum RebalanceStep {
         seen: StateVersion,
         /// The moves, and the placements of replicas that are on no node.
         changes: Vec<Change>,
+        /// The room to keep once they are made. It replaces all reservations.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        reservations: Vec<icefield_api::Reservation>,
     },
-    /// Ends the rebalancing early.
+    /// Puts those of the planned reservations in force whose room is free, and drops the others.
+    Hold {
+        /// The version of the state in which the room is free.
+        seen: StateVersion,
+        /// The reservations.
+        reservations: Vec<icefield_api::Reservation>,
+    },
+    /// Gives up reservations.
+    Release {
+        /// The reason, which also says which ones.
+        cause: super::ReleaseCause,
+    },
+    /// Ends the rebalancing early, and gives up all reservations.
     End {
         /// The reason.
         reason: String,

@@ -49,6 +49,7 @@ mod releases;
 mod repositories;
 mod request;
 mod requests;
+pub(crate) mod reservations;
 mod restart;
 mod risks;
 mod rollout;
@@ -108,6 +109,7 @@ pub use refusal::{
 pub use releases::{KeptReleases, SIDE_BY_SIDE};
 pub use request::{Proposal, Request};
 pub use requests::Requests;
+pub use reservations::{RESERVATIONS, ReleaseCause, Reservations};
 pub use restart::Restart;
 pub use rollout_record::Rollout;
 pub use rollout_subject::{RolloutSubject, RolloutTarget};
@@ -203,6 +205,9 @@ pub struct State {
     /// The rebalancing that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
+    /// The room that is kept for expected replicas.
+    #[serde(default, skip_serializing_if = "Reservations::is_empty")]
+    pub reservations: Reservations,
     /// The specs that were put in force, newest last.
     pub history: VecDeque<HistoryEntry>,
     /// The newest past specs, without the one in force.

@@ -123,6 +123,7 @@ impl State {
             audit: _,
             requests: _,
             // These exist only once names have namespaces.
+            reservations: _,
             unreachable: _,
             releases: _,
             repositories: _,
@@ -241,7 +242,7 @@ mod tests {
         let web = sample.state.services["zweb"].target;
         let kind = ChangeKind::Move { from: name("n1"), to: to("n2", web) };
         let change = Change { replica: replica("zweb/0"), kind, reason: "x".into() };
-        let step = RebalanceStep::Start { seen: sample.state.version, changes: vec![change] };
+        let step = RebalanceStep::Start { seen: sample.state.version, changes: vec![change], reservations: Vec::new() };
         // The move would break a rule, so the test puts it there.
         if let Applied::Refused(_) = sample.command(Command::Rebalance { at: time(4), step: step.clone() }) {
             let RebalanceStep::Start { changes, .. } = step else { return sample };

@@ -58,6 +58,7 @@ impl State {
         self.release_ties(&services, &mut events);
         self.end_untied_moves();
         self.follow_rebalance(&mut events);
+        self.reservations.claimed.clear();
         self.refresh(&nodes);
         self.log_all(events);
         for (replica, reason) in lost {

@@ -1,4 +1,4 @@
-use icefield_api::{RebalanceStatus, StateVersion};
+use icefield_api::{RebalanceStatus, Reservation, StateVersion};
 use icefield_placement::{Change, ChangeKind};
 use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -30,17 +30,28 @@ impl Rebalance {
 impl State {
     pub(super) fn rebalance(&mut self, at: Timestamp, step: RebalanceStep) -> Result<Effect, Refusal> {
         match step {
-            RebalanceStep::Start { seen, changes } => self.start_rebalance(at, seen, changes),
+            RebalanceStep::Start { seen, changes, reservations } => {
+                self.start_rebalance(at, seen, changes, reservations)
+            }
+            RebalanceStep::Hold { seen, reservations } => self.hold_reservations(at, seen, reservations),
+            RebalanceStep::Release { cause } => Ok(self.release_reservations(at, cause)),
             RebalanceStep::End { reason } => {
                 let mut events = EventBatch::new(at);
                 let ended = self.end_rebalance(Some(reason), &mut events);
                 self.log_all(events);
-                Ok(if ended { Effect::Noted } else { Effect::Nothing })
+                let effect = self.reservations.clear();
+                Ok(if ended && effect == Effect::Nothing { Effect::Noted } else { effect })
             }
         }
     }
 
-    fn start_rebalance(&mut self, at: Timestamp, seen: StateVersion, changes: Vec<Change>) -> Result<Effect, Refusal> {
+    fn start_rebalance(
+        &mut self,
+        at: Timestamp,
+        seen: StateVersion,
+        changes: Vec<Change>,
+        reservations: Vec<Reservation>,
+    ) -> Result<Effect, Refusal> {
         if self.rebalance.is_some() {
             return Err(PlaceRefusal::Rebalancing.into());
         }
@@ -49,13 +60,19 @@ impl State {
         if let Some(change) = changes.iter().find(|change| !is_step(change)) {
             return Err(PlaceRefusal::NotAMove { replica: change.replica.clone() }.into());
         }
+        let released = self.reservations.clear();
+        if changes.is_empty() && reservations.is_empty() {
+            return Ok(released);
+        }
+        self.reservations.planned = reservations;
+        let effect = if released == Effect::Basis { Effect::Basis } else { Effect::Noted };
         if changes.is_empty() {
-            return Ok(Effect::Nothing);
+            return Ok(effect);
         }
         let moves = u32::try_from(changes.len()).unwrap_or(u32::MAX);
         self.rebalance = Some(Rebalance { started: at, moves, done: 0, left: changes });
         self.log(at, EventDetails::Rebalance(RebalanceEvent::Started { moves }));
-        Ok(Effect::Noted)
+        Ok(effect)
     }
 
     /// Drops the moves that are done, and those whose replicas have gone elsewhere since.
@@ -112,7 +129,10 @@ mod tests {
 
     fn start(sample: &mut Sample, changes: Vec<Change>) -> Applied {
         let seen = sample.state.version;
-        sample.command(Command::Rebalance { at: time(5), step: RebalanceStep::Start { seen, changes } })
+        sample.command(Command::Rebalance {
+            at: time(5),
+            step: RebalanceStep::Start { seen, changes, reservations: Vec::new() },
+        })
     }
 
     fn started() -> Sample {
@@ -172,7 +192,8 @@ mod tests {
         assert!(refusal(start(&mut sample, vec![to_n3("web/1", "n2")])).contains("is on n1, not on n2"));
         let replace = Change { kind: ChangeKind::Replace { to: assignment("n1", "a") }, ..to_n3("web/1", "n1") };
         assert!(refusal(start(&mut sample, vec![replace])).contains("cannot change web/1 where it is"));
-        let late = RebalanceStep::Start { seen: version(1), changes: vec![to_n3("web/1", "n1")] };
+        let late =
+            RebalanceStep::Start { seen: version(1), changes: vec![to_n3("web/1", "n1")], reservations: Vec::new() };
         assert!(refusal(sample.command(Command::Rebalance { at: time(8), step: late })).contains("decide again"));
     }
 }

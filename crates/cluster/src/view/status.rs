@@ -53,6 +53,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         servers: group.servers,
         troubles: seen.troubles().all().to_vec(),
         rebalance: state.rebalance.as_ref().map(Rebalance::status),
+        reservations: state.reservations.held().cloned().collect(),
         hold: hold(seen),
         services: names.into_iter().filter_map(service).collect(),
         jobs: job_statuses(state),

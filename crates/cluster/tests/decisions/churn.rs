@@ -139,7 +139,11 @@ fn rebalance(world: &mut World, of: &[ReplicaIndex]) {
         Change { replica: ReplicaId::new(name("web"), index), kind, reason: "why not".into() }
     };
     let placed = world.state.placed.placement().service("web").filter(|(index, _)| of.contains(index));
-    let step = RebalanceStep::Start { seen: world.state.version, changes: placed.map(change).collect() };
+    let step = RebalanceStep::Start {
+        reservations: Vec::new(),
+        seen: world.state.version,
+        changes: placed.map(change).collect(),
+    };
     world.propose(Command::Rebalance { at: world.time(), step });
 }
 

@@ -130,7 +130,8 @@ fn command() -> impl Strategy<Value = Command> {
     let note = Just(Command::Note { at: at(7), notes: vec![(EventKind::Leader, "s1".into(), "leads".into())] });
     let rebalance = prop_oneof![
         4 => (0..2_u64, prop::collection::vec(change(), 0..4))
-            .prop_map(|(ago, changes)| RebalanceStep::Start { seen: StateVersion::new(ago), changes }),
+            .prop_map(|(ago, changes)| RebalanceStep::Start { reservations: Vec::new(), seen: StateVersion::new(ago), changes }),
+        1 => Just(RebalanceStep::Release { cause: icefield_cluster::state::ReleaseCause::Needed }),
         1 => Just(RebalanceStep::End { reason: "enough".into() }),
     ];
     let rebalance = rebalance.prop_map(|step| Command::Rebalance { at: at(8), step });

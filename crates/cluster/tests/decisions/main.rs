@@ -16,6 +16,7 @@ mod large;
 mod leases;
 mod process;
 mod rebalance;
+mod reservations;
 mod restarts;
 mod risks;
 mod rollouts;

@@ -25,7 +25,7 @@ fn moves(world: &World, to: &[(&str, &str)]) -> Vec<Change> {
 
 fn start(world: &mut World, to: &[(&str, &str)]) {
     let changes = moves(world, to);
-    let step = RebalanceStep::Start { seen: world.state.version, changes };
+    let step = RebalanceStep::Start { seen: world.state.version, changes, reservations: Vec::new() };
     let applied = world.propose(Command::Rebalance { at: world.time(), step });
     assert!(matches!(applied, Applied::Done(_)), "{applied:?}");
     world.fewest = usize::MAX;

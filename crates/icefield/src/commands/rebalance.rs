@@ -1,10 +1,11 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use console::Term;
 use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
 use icefield_client::Client;
-use icefield_spec::Millis;
+use icefield_spec::{Millis, SolverChoice};
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
@@ -18,8 +19,9 @@ use crate::{connect, output, render};
 
 /// Moves replicas to make better use of the nodes
 ///
-/// Shows the cost of the present layout and of the better one, and the replicas that would move. Then it asks, and follows
-/// until all replicas are healthy. The cluster moves a few at a time: no service has more replicas unavailable than its
+/// Measured use, traffic and risks count in the cost of a layout. Shows the present cost and the better one, the replicas that
+/// would move, and the room that would be reserved for expected load. Then it asks, and follows until all replicas are healthy.
+/// The cluster moves a few at a time: no service has more replicas unavailable than its
 /// `max_unavailable`. Ctrl-C while following leaves the cluster at work; --stop ends the rebalancing. With --json it prints the
 /// proposal and does nothing more.
 #[derive(Debug, Args)]
@@ -30,6 +32,12 @@ pub(crate) struct RebalanceArgs {
     /// The largest number of replicas to move [default: a tenth of them, and at least 10]
     #[arg(long, value_name = "N")]
     moves: Option<u32>,
+    /// The solver; auto runs all side by side and takes the best valid layout [default: search]
+    #[arg(long, value_parser = solver(), conflicts_with = "on")]
+    solver: Option<SolverChoice>,
+    /// Reserve room for the replicas that services with auto() are expected to need within this time
+    #[arg(long, value_name = "TIME", conflicts_with = "on")]
+    ahead: Option<Millis>,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -39,13 +47,20 @@ pub(crate) struct RebalanceArgs {
     /// The longest time to follow
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
-    /// End the running rebalancing; replicas that have moved stay where they are
+    /// End the running rebalancing and all reservations; replicas that have moved stay where they are
     #[arg(long, exclusive = true)]
     stop: bool,
     #[command(flatten)]
     json: JsonArgs,
     #[command(flatten)]
     on: OnArgs,
+}
+
+fn solver() -> impl TypedValueParser<Value = SolverChoice> {
+    let find = |word: String| {
+        SolverChoice::ALL.into_iter().find(|(own, _)| *own == word).map(|(_, choice)| choice).ok_or("no such solver")
+    };
+    PossibleValuesParser::new(SolverChoice::ALL.map(|(word, _)| word)).try_map(find)
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8, CommandError> {
@@ -70,14 +85,19 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
             output::line("nothing is being rebalanced any more")?;
             return Ok(0);
         }
-        let request = RebalanceRequest { seconds: Some(arguments.seconds), moves: arguments.moves };
+        let request = RebalanceRequest {
+            seconds: Some(arguments.seconds),
+            moves: arguments.moves,
+            solver: arguments.solver,
+            ahead: arguments.ahead,
+        };
         let proposal = client.rebalance(&request).await?;
         if arguments.json.json {
             output::json(&proposal)?;
             return Ok(0);
         }
         output::print(&render::proposal(&proposal))?;
-        if proposal.changes.is_empty() {
+        if proposal.changes.is_empty() && proposal.reservations.is_empty() {
             return Ok(0);
         }
         if !arguments.yes && !apply::confirmed("Rebalance?")? {
@@ -91,8 +111,13 @@ async fn start(client: &Client, proposal: RebalanceProposal, arguments: &Rebalan
     // An event with a higher number than the last one will report the end of the rebalancing.
     let events = client.events(None, connect::NO_WAIT).await?.events;
     let last = events.last().map_or(0, |event| event.number);
-    let RebalanceProposal { version, changes, .. } = proposal;
-    client.rebalance_start(&RebalanceStart { version, changes }).await?;
+    let RebalanceProposal { version, changes, reservations, .. } = proposal;
+    let moves_nothing = changes.is_empty();
+    client.rebalance_start(&RebalanceStart { version, changes, reservations }).await?;
+    if moves_nothing {
+        output::line("accepted; `icefield status` shows the reservations")?;
+        return Ok(0);
+    }
     if arguments.no_wait {
         output::line("started; `icefield status` shows how far it is")?;
         return Ok(0);

@@ -20,6 +20,7 @@ mod namespace;
 mod nodes;
 mod plan;
 mod proposal;
+pub(crate) mod quantum;
 mod rollout;
 mod rollout_state;
 mod scale;

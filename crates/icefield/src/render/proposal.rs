@@ -1,16 +1,73 @@
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use icefield_api::RebalanceProposal;
+use icefield_api::{MeasuredInputs, RebalanceProposal, Reservation, SolverOutcome};
 use icefield_placement::{Change, ChangeKind};
 
 use crate::paint::style;
-use crate::render::{Table, count};
+use crate::render::{Table, count, time};
 
 /// The largest number of changes that are listed one by one.
 const LISTED: usize = 40;
 
-/// Returns a description of a better layout: its gain, and the replicas that move.
+/// Returns a description of a plan: its inputs, the results of its solvers, its moves and its reservations.
 pub(crate) fn proposal(proposal: &RebalanceProposal) -> String {
+    let mut room = reservations("to reserve", &proposal.reservations);
+    if proposal.unreserved > 0 {
+        let _ = writeln!(room, "There is no room for {}.", count(proposal.unreserved.into(), "expected replica"));
+    }
+    let blocks = [measured(proposal.measured), solvers(&proposal.solvers), moves(proposal), room];
+    blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+fn measured(MeasuredInputs { usage, traffic, risks, forecasts }: MeasuredInputs) -> String {
+    let inputs = [
+        ("use", usage, "service"),
+        ("traffic", traffic, "service"),
+        ("risks", risks, "node"),
+        ("rising load", forecasts, "service"),
+    ];
+    let known = inputs.into_iter().filter(|(_, number, _)| *number > 0);
+    let parts: Vec<String> =
+        known.map(|(input, number, of)| format!("the {input} of {}", count(number.into(), of))).collect();
+    if parts.is_empty() { String::new() } else { format!("Taken into account: {}.\n", parts.join(", ")) }
+}
+
+/// Compares the solvers, if there are several.
+fn solvers(solvers: &[SolverOutcome]) -> String {
+    if solvers.len() < 2 {
+        return String::new();
+    }
+    let mut table = Table::new(["SOLVER", "COST", "MOVES", ""]);
+    for SolverOutcome { solver, cost, moves, won } in solvers {
+        let cost = cost.map_or_else(|| "invalid".to_owned(), |cost| format!("{cost:.2}"));
+        table.row([
+            solver.clone(),
+            cost,
+            moves.to_string(),
+            if *won { style("best").green().to_string() } else { String::new() },
+        ]);
+    }
+    table.render()
+}
+
+/// Returns a line for each service with reservations, which begins with `label`.
+pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String {
+    let mut services: BTreeMap<_, Vec<&Reservation>> = BTreeMap::new();
+    reservations.iter().for_each(|own| services.entry(&own.service).or_default().push(own));
+    let line = |(service, own): (_, Vec<&Reservation>)| {
+        let mut nodes: Vec<&str> = own.iter().map(|own| own.node.as_str()).collect();
+        nodes.sort_unstable();
+        nodes.dedup();
+        let on = if nodes.len() > 4 { count(nodes.len() as u64, "node") } else { nodes.join(", ") };
+        let (replicas, until) = (count(own.len() as u64, "more replica"), time(own[0].until, "%H:%M:%S"));
+        format!("{label}: room for {replicas} of {service} on {on}, until {until}\n")
+    };
+    services.into_iter().take(LISTED).map(line).collect()
+}
+
+/// Describes the moves, and their gain.
+fn moves(proposal: &RebalanceProposal) -> String {
     let RebalanceProposal { before, after, changes, .. } = proposal;
     if changes.is_empty() {
         return format!("No better layout was found: it costs {before:.2} points.\n");
@@ -22,6 +79,10 @@ pub(crate) fn proposal(proposal: &RebalanceProposal) -> String {
     let mut text = table.render();
     if changes.len() > LISTED {
         let _ = writeln!(text, "  … and {} more", changes.len() - LISTED);
+    }
+    if after >= before {
+        let _ = writeln!(text, "\n{} would make room.", count(changes.len() as u64, "move"));
+        return text;
     }
     let gain = style(format!("{:.2}", before - after)).green().bold();
     // Wishes that are fulfilled make the cost negative, and then a share of it means nothing.
@@ -46,7 +107,9 @@ fn row(change: &Change) -> [String; 5] {
         ChangeKind::Remove { from } => (style("-").red(), Some(from), None),
     };
     let name = |node: Option<&icefield_spec::Name>| node.map_or_else(|| "nowhere".into(), ToString::to_string);
-    [sign.to_string(), change.replica.to_string(), name(from), name(to), change.reason.clone()]
+    // The rest is the same for all moves, and is meant for `explain`.
+    let reason = change.reason.split(';').next().unwrap_or_default();
+    [sign.to_string(), change.replica.to_string(), name(from), name(to), reason.to_owned()]
 }
 
 #[cfg(test)]
@@ -59,8 +122,17 @@ mod tests {
     use super::*;
 
     fn shown(after: f64, changes: Vec<Change>) -> String {
-        let text =
-            proposal(&RebalanceProposal { schema: 1, version: StateVersion::new(7), before: 120.5, after, changes });
+        let text = proposal(&RebalanceProposal {
+            schema: 1,
+            version: StateVersion::new(7),
+            before: 120.5,
+            after,
+            changes,
+            reservations: Vec::new(),
+            unreserved: 0,
+            solvers: Vec::new(),
+            measured: MeasuredInputs::default(),
+        });
         console::strip_ansi_codes(&text).into_owned()
     }
 

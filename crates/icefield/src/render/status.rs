@@ -57,6 +57,7 @@ fn head(status: &Status) -> String {
     let moving = status.rebalance.map_or(String::new(), |rebalance| {
         format!("rebalancing: {} of {} moves left\n", rebalance.left, rebalance.moves)
     });
+    let reserved = super::proposal::reservations("reserved", &status.reservations);
     let held = status.hold.as_ref().map_or(String::new(), |hold| {
         let nodes: Vec<&str> = hold.nodes.iter().map(|node| node.as_str()).collect();
         format!(
@@ -69,7 +70,7 @@ fn head(status: &Status) -> String {
     });
     let lost: String = status.nodes.iter().filter(|node| node.state == NodeState::Lost).map(lost).collect();
     format!(
-        "{} · {ready}/{} nodes ready · leader {leader} of {servers} · {}\n{lost}{}{moving}{held}",
+        "{} · {ready}/{} nodes ready · leader {leader} of {servers} · {}\n{lost}{}{moving}{reserved}{held}",
         style(cluster).bold(),
         status.nodes.len(),
         status.api,

@@ -1,11 +1,13 @@
 use std::collections::BTreeSet;
 
-use icefield_spec::{Amount, Balance, Policy, RiskPolicy, SoftReserve};
+use icefield_spec::{Amount, Balance, Policy, RebalanceRule, RiskPolicy, SoftReserve, SolverChoice};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
+use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, optional, positional};
+use crate::report::Report;
 
 pub(crate) static PLACEMENT: Function = Function {
     doc: FunctionDoc {
@@ -37,6 +39,25 @@ pub(crate) static PLACEMENT: Function = Function {
                 "None",
                 "For nodes that show signs of failing: \"report\" them, or also \"avoid\" them with traffic and replicas.",
             ),
+            optional(
+                "rebalance",
+                "\"1h\"",
+                "None",
+                "The time after which the cluster makes a plan of moves and reservations as `icefield rebalance` does, and \
+                 carries it out.",
+            ),
+            optional(
+                "min_gain",
+                "25",
+                "None",
+                "With rebalance: the points that moves must save, unless they make room; 10 by default.",
+            ),
+            optional(
+                "solver",
+                "\"auto\"",
+                "None",
+                "With rebalance: \"search\" (the default), \"bifurcation\", \"qaoa\", or \"auto\" for all side by side.",
+            ),
         ],
         example: "placement(transient = [\"disk\"], soft_reserve = {\"memory\": 3})",
     },
@@ -48,6 +69,7 @@ pub(crate) static PLACEMENT: Function = Function {
             soft_reserve: call.field_or("soft_reserve", Vec::new(), soft_reserve),
             risks: call
                 .field("risks", |arg| arg.choice(&[("report", RiskPolicy::Report), ("avoid", RiskPolicy::Avoid)])),
+            rebalance: rebalance(call),
         };
         call.session.declarations.borrow_mut().set_policy(call, policy);
         Outcome::Nothing
@@ -106,4 +128,19 @@ fn balance(arg: &Arg<'_, '_>) -> Option<Balance> {
 fn soft_reserve(arg: &Arg<'_, '_>) -> Option<Vec<SoftReserve>> {
     let entries = arg.entries(|_, value| weight(value))?;
     Some(entries.into_iter().map(|(resource, weight)| SoftReserve { resource, weight }).collect())
+}
+
+/// Reads the rule for rebalancing. Reports settings that are given without it.
+fn rebalance(call: &mut Call<'_, '_>) -> Option<RebalanceRule> {
+    let every = call.field("rebalance", |arg| arg.millis());
+    let min_gain = call.field("min_gain", |arg| arg.whole(0, 1_000_000));
+    let solver = call.field("solver", |arg| arg.choice(&SolverChoice::ALL));
+    for (name, _) in [("min_gain", min_gain.is_some()), ("solver", solver.is_some())]
+        .into_iter()
+        .filter(|own| own.1 && every.is_none())
+    {
+        let report = Report::new(call.location(call.step(name)), format!("{name} has no effect without rebalance"));
+        call.session.report(report.help("add rebalance = \"1h\"".to_owned()));
+    }
+    Some(RebalanceRule { every: every?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
 }

@@ -127,6 +127,7 @@ pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
             arg.choice(&[("balanced", Layout::Balanced), ("packed", Layout::Packed), ("any", Layout::Any)])
         }),
         move_cost: call.field("move_cost", |arg| arg.whole(0, i64::from(Rules::MAX_MOVE_COST))),
+        gang: call.field_or("gang", false, |arg| arg.flag()),
     }
 }
 

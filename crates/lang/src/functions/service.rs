@@ -58,6 +58,13 @@ pub(crate) static SERVICE: Function = Function {
                 "None",
                 "Soft: the cost of moving a running replica, from 0 to 10000 points; by default a hundredth of a point.",
             ),
+            optional(
+                "gang",
+                "True",
+                "False",
+                "Hard: the replicas are placed all at once, or not at all. With the service itself in keep_with, they are \
+                 also near each other.",
+            ),
             steering::PRIORITY,
             steering::NAMESPACE,
             optional(

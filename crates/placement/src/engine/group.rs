@@ -68,10 +68,12 @@ impl Group {
     }
 
     /// True if only other replicas keep this one from being placed: the quota allows it, and an empty node could hold it.
+    /// False for a gang, because the search for room places replicas one by one.
     pub(crate) fn is_blocked_by_others(&self, state: &State, index: ReplicaIndex) -> bool {
         let within = |node: &NodeId| self.need.iter().zip(state.world.limits(*node)).all(|(need, limit)| need <= limit);
         let may_be = |node: &NodeId| self.tied_to(state, index).is_none_or(|tie| tie == *node) && within(node);
-        self.quota_left(state) > 0
+        !self.demand.rules.gang
+            && self.quota_left(state) > 0
             && state.world.open().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
     }
 

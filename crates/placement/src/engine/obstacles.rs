@@ -22,9 +22,14 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
     }
     let rules = Rules { state, group, all: all(group, tie) };
     let mut tallies: Vec<Option<ExcludedNodes>> = vec![None; rules.all.len()];
+    let (mut admitting, mut examples) = (0, Vec::new());
     for node in world.order().iter().copied().filter(|node| Some(*node) != except) {
         let mut broken = rules.all.iter().enumerate().filter(|(_, rule)| !rule.admits(state, node));
-        let Some((first, rule)) = broken.next() else { continue };
+        let Some((first, rule)) = broken.next() else {
+            admitting += 1;
+            examples.extend((examples.len() < EXAMPLES).then(|| world.name(node).clone()));
+            continue;
+        };
         let nearness = (broken.count(), rule.distance(state, node));
         let tally =
             tallies[first].get_or_insert(ExcludedNodes { nodes: 0, examples: Vec::new(), nearness, nearest: node });
@@ -40,7 +45,12 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
         let ExcludedNodes { nodes, examples, nearest, .. } = tally?;
         Some(Exclusion { rule: rule.name(world), nodes, examples, fix: rules.remedy(nearest) })
     });
-    excluding.collect()
+    let waits_for_gang = group.demand.rules.gang && except.is_none() && admitting > 0;
+    waits_for_gang
+        .then(|| super::gang::exclusion(state, group, admitting, examples))
+        .into_iter()
+        .chain(excluding)
+        .collect()
 }
 
 fn all<'a>(group: &'a Group, tie: Option<&'a Tie>) -> Vec<&'a dyn Hard> {

@@ -6,11 +6,11 @@ use icefield_spec::ReplicaIndex;
 use super::departure::{Departure, Departures};
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey, ServiceId};
-use super::preempt;
 use super::queue::{Queue, best_of};
 use super::settle::evict_without_neighbours;
 use super::state::State;
 use super::urgency::{Choices, Urgency};
+use super::{gang, preempt};
 use crate::rules::AppliesTo;
 
 /// Up to this many identical replicas, finding the best node for each one separately is cheaper than building a queue.
@@ -66,7 +66,11 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut 
         if !state.has_lower_than(group.demand.priority) {
             continue;
         }
-        for victim in preempt::make_room(state, &group, left) {
+        let victims = match group.demand.rules.gang {
+            true => gang::make_room(state, &group, &left),
+            false => preempt::make_room(state, &group, left),
+        };
+        for victim in victims {
             any_evicted = true;
             departures.entry(victim).or_insert(Departure::Preempted(service));
             add(state, &mut order, &mut groups, victim);
@@ -98,6 +102,15 @@ fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<ReplicaIndex>
 
 /// Places the replicas `indexes` of `group`. Returns the indexes that found no place.
 fn place_group(state: &mut State, group: &Arc<Group>, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaIndex> {
+    match group.demand.rules.gang {
+        true if gang::place(state, group, &indexes) => Vec::new(),
+        true => indexes,
+        false => place_each(state, group, indexes),
+    }
+}
+
+/// Does the same as [`place_group`] for as many of the replicas as possible, even if they are a gang.
+pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaIndex> {
     for rule in &group.hard {
         rule.prepare(state);
     }

@@ -15,6 +15,7 @@ use crate::Demand;
 pub(super) struct Urgency {
     priority: Reverse<i32>,
     depth: usize,
+    had_reservation: Reverse<bool>,
     /// The number of nodes that the required labels allow, in steps of powers of two: fewer first.
     choice: u32,
     /// False if the group has fixed ports. It then comes first, before a dynamic port takes one of them.
@@ -33,6 +34,7 @@ impl Urgency {
         Self {
             priority: Reverse(priority.max(group.demand.priority)),
             depth,
+            had_reservation: Reverse(group.demand.had_reservation),
             choice: choice.checked_ilog2().map_or(0, |log| log + 1),
             free_of_fixed_ports: group.fixed.is_empty(),
             size: Reverse(world.typical_share(&group.need)),

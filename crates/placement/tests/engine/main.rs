@@ -8,6 +8,7 @@ mod checker;
 mod costs;
 mod feeding;
 mod fleet;
+mod gangs;
 mod greedy;
 mod priorities;
 mod properties;

@@ -66,7 +66,7 @@ fn selector(labels: BTreeMap<String, String>) -> Option<LabelSelector> {
 
 impl Compiler<'_> {
     pub(super) fn scheduling(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
-        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost } =
+        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost, gang } =
             workload.rules;
         let required =
             unless_empty(require.iter().flat_map(|(label, condition)| requirements(label, condition)).collect());
@@ -132,6 +132,7 @@ impl Compiler<'_> {
             (*layout != Layout::Balanced, "layout", only_bridge),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
             (move_cost.is_some(), "move_cost", only_bridge),
+            (*gang, "gang", "pods are placed one by one"),
         ]);
         if !matches!(workload.kind, WorkloadKind::Service(service) if service.daemon) {
             let spread =

@@ -217,7 +217,8 @@ impl JobWriter<'_> {
     }
 
     fn placement(&mut self, rules: &Rules, group: &mut api::TaskGroup) {
-        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost } = rules;
+        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost, gang } =
+            rules;
         group.constraints = require.iter().flat_map(|(label, condition)| constraints(label, condition)).collect();
         group.affinities.extend(prefer.iter().filter(|rule| rule.weight != 0).map(|rule| api::Affinity {
             l_target: attribute(&rule.label),
@@ -244,6 +245,7 @@ impl JobWriter<'_> {
             (*layout != Default::default(), "layout", "the cluster's scheduler algorithm counts"),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
             (move_cost.is_some(), "move_cost", "it has no effect"),
+            (*gang, "gang", "allocations are placed one by one"),
         ]);
     }
 

@@ -10,6 +10,9 @@ use tokio::sync::{Mutex, watch};
 
 use super::arrivals::Stream;
 
+/// The two directions of a connection, which two threads can use at once.
+type Link = (Mutex<ReadHalf<Stream>>, Mutex<WriteHalf<Stream>>);
+
 /// The connections of one replica to all others. Its methods block, and must not be called on the thread of the runtime.
 ///
 /// Replicas take the same steps, so each knows the length of every message. Messages have no frames.
@@ -19,7 +22,7 @@ pub(crate) struct Links {
     /// A hash of the name of this replica's node.
     node: u64,
     /// The connections by rank, without an entry for this replica.
-    others: Vec<(Mutex<ReadHalf<Stream>>, Mutex<WriteHalf<Stream>>)>,
+    others: Vec<Link>,
     /// The runtime, and the reason to give up once there is one; `None` for a single replica.
     driver: Option<(Handle, watch::Sender<Option<String>>)>,
     watcher: Option<tokio::task::AbortHandle>,

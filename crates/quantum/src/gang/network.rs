@@ -80,7 +80,7 @@ impl Network {
                 stream.flush().await?;
                 stream.read_u8().await
             };
-            tokio::time::timeout(MESHING, try_join_all(streams.iter_mut().map(|stream| start(stream)))).await??;
+            tokio::time::timeout(MESHING, try_join_all(streams.iter_mut().map(start))).await??;
             return Ok(streams);
         }
         let mut first = self.call(&peers[0], NO_ATTEMPT).await?;

@@ -156,11 +156,13 @@ impl Lowering<'_> {
             self.refuse_calls(&head, "the condition of a `while`")?;
         }
         let head = self.without_calls(self.with_wide_comparison(head)?, scope)?;
-        self.write(keyword.quote("§ {", &[&head]));
+        // The library keeps the aliases of a pass of `for`, and then refuses those of the next. It drops those of a `box`.
+        let is_boxed = keyword.is("for");
+        self.write(keyword.quote(if is_boxed { "§ { box {" } else { "§ {" }, &[&head]));
         for statement in body {
             self.statement(statement, &mut inner)?;
         }
-        self.close();
+        (0..=u8::from(is_boxed)).for_each(|_| self.close());
         Ok(())
     }
 

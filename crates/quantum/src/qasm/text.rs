@@ -118,7 +118,7 @@ impl Lowered {
                 (*line, format!("`{construct}` is not a known gate or statement"))
             }
             PrismError::UnsupportedConstruct { line, construct } => (*line, format!("not supported: {construct}")),
-            other => (self.first_line_with(other), other.to_string()),
+            other => (self.first_line_with(other), without_line(&other.to_string())),
         };
         let message = with_own_names(&message);
         match self.origins.get(line.wrapping_sub(1)) {
@@ -148,4 +148,12 @@ fn with_own_names(message: &str) -> String {
     let mut parts = message.split(LOCAL);
     let first = parts.next();
     first.into_iter().chain(parts.map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()))).collect()
+}
+
+/// Removes a line of the rewritten text from a message.
+fn without_line(message: &str) -> String {
+    match message.split_once(" at line ") {
+        Some((before, after)) => format!("{before}{}", after.trim_start_matches(|c: char| c.is_ascii_digit())),
+        None => message.to_owned(),
+    }
 }

@@ -169,7 +169,7 @@ fn strangers_and_other_runs_are_no_members() {
     let mut strangers: Vec<TcpStream> = (0..20).map(|_| connect()).collect();
     strangers[0].write_all(&[1; 64]).unwrap();
     std::thread::sleep(Duration::from_secs(1));
-    run.wait_for(|state| Some(assert_eq!(state, RunState::Connecting)));
+    assert_eq!(run.wait_for(Some), RunState::Connecting);
     run.key = own;
     run.place(0, "d");
     assert_same(&run.outcome(), &simulate(&task).unwrap());

@@ -71,6 +71,9 @@ fn subroutines_compute_call_each_other_and_return_early() {
         c = measure q;";
     assert_eq!(certain(code), "111");
     assert_eq!(certain("def both(int k, qubit[2] r) { x r; x r[k]; } qubit[2] q; both(0) q;"), "10");
+    let passes =
+        "def flip(qubit a) { x a; } qubit[4] q; for int i in [0:1] { let pair = q[2 * i:2 * i + 1]; flip(pair[0]); }";
+    assert_eq!(certain(passes), "0101");
     let last = program("def read(qubit[2] a) -> bit[2] { return measure a; } qubit[2] q; reset q; bit[2] c = read(q);");
     assert_eq!(last.flow, ControlFlow::Unitary, "a measurement in a subroutine must not make each shot run by itself");
 }

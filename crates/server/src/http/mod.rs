@@ -55,7 +55,7 @@ mod peers;
 mod pins;
 mod reach;
 mod reading;
-mod rebalance;
+pub(crate) mod rebalance;
 mod request_clock;
 mod requester;
 mod rollouts;

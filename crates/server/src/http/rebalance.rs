@@ -4,37 +4,49 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    ErrorCode, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, SCHEMA,
+    ErrorCode, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
 };
 use icefield_cluster::Command;
 use icefield_cluster::reconcile::{Search, check, propose};
-use icefield_cluster::state::{Rebalance, RebalanceStep};
+use icefield_cluster::state::{RESERVATIONS, Rebalance, RebalanceStep};
+use icefield_ising::{Bifurcation, Qaoa};
+use icefield_placement::{Annealing, Solver};
+use icefield_spec::{SolverChoice, Spec};
 
 use super::app::App;
 use super::blocking::blocking;
 use super::body::JsonBody;
 use super::failure::Failure;
 use super::write::JsonWrite;
+use crate::monitoring;
 
 /// Searches for a better layout.
 pub(crate) async fn look(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceProposal>, Failure> {
+    search(&app, body.parse().await?, std::thread::available_parallelism().map_or(1, usize::from)).await.map(Json)
+}
+
+/// Searches for a better layout with `threads` threads, or one for each solver if that is more.
+pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize) -> Result<RebalanceProposal, Failure> {
     const DEFAULT: u64 = 5;
-    let RebalanceRequest { seconds, moves } = body.parse().await?;
-    let seconds = seconds.unwrap_or(DEFAULT);
+    let RebalanceRequest { seconds, moves, solver, ahead } = request;
+    let (seconds, ahead) = (seconds.unwrap_or(DEFAULT), ahead.unwrap_or_default());
     if !(1..=RebalanceRequest::LONGEST).contains(&seconds) {
         let longest = RebalanceRequest::LONGEST;
         return Err(Failure::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
     }
-    // Only one search runs at a time, because each uses all processors.
+    if ahead > RebalanceRequest::FURTHEST {
+        return Err(Failure::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
+    }
+    // Only one search runs at a time, because each may use all processors.
     let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
         return Err(conflict("a better layout is being looked for already; try again when that is done"));
     };
     let state = app.state().await?;
+    let outlook = monitoring::outlook(app, &state, ahead).await?;
     let ends = app.ends.clone();
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let start = Instant::now();
     let time = Duration::from_secs(seconds);
     let proposal = blocking(move || {
@@ -42,9 +54,20 @@ pub(crate) async fn look(
         let _search_lock = search_lock;
         let spent = || start.elapsed().as_secs_f64() / time.as_secs_f64();
         let stop = || *ends.borrow() || start.elapsed() >= time;
-        propose(&state, &Search { moves, threads, stop: &stop, spent: &spent })
+        let solvers = solvers(solver.unwrap_or_default());
+        propose(&state, &Search { solvers, outlook: &outlook, moves, threads, stop: &stop, spent: &spent })
     });
-    proposal.await?.map(Json).map_err(conflict)
+    proposal.await?.map_err(conflict)
+}
+
+/// Returns the solvers of a choice. Of equal layouts, that of the first wins.
+fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
+    match choice {
+        SolverChoice::Auto => &[&Annealing, &Bifurcation, &Qaoa],
+        SolverChoice::Search => &[&Annealing],
+        SolverChoice::Bifurcation => &[&Bifurcation],
+        SolverChoice::Qaoa => &[&Qaoa],
+    }
 }
 
 /// Starts to carry out a proposal.
@@ -52,18 +75,41 @@ pub(crate) async fn start(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<RebalanceStart>,
 ) -> Result<Json<RebalanceAnswer>, Failure> {
-    let RebalanceStart { version: seen, changes } = body.parse().await?;
-    let prepare = async |state: Arc<icefield_cluster::State>| {
-        if seen < state.basis {
-            let message = "the spec, the nodes or the placement have changed since this was proposed; look for a better \
-                           layout again";
-            return Err(conflict(message));
-        }
-        let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;
-        Ok(Command::Rebalance { at: app.clock.now(), step: RebalanceStep::Start { seen, changes } })
-    };
-    app.prepare_change(&write, prepare).await?;
+    let start = body.parse().await?;
+    app.prepare_change(&write, async |state| start_command(&app, state, start).await).await?;
     Ok(answer(&app).await)
+}
+
+/// Checks a proposal, and returns the command that starts it.
+pub(crate) async fn start_command(
+    app: &App,
+    state: Arc<icefield_cluster::State>,
+    RebalanceStart { version: seen, changes, reservations }: RebalanceStart,
+) -> Result<Command, Failure> {
+    if seen < state.basis {
+        let message = "the spec, the nodes or the placement have changed since this was proposed; look for a better \
+                       layout again";
+        return Err(conflict(message));
+    }
+    let at = app.clock.now();
+    let is_possible = |own: &Reservation| {
+        let is_declared =
+            |spec: &Spec| spec.services.contains_key(&own.service) && spec.fleet_node(own.node.as_str()).is_some();
+        own.until <= at + RebalanceRequest::FURTHEST && state.spec.as_deref().is_some_and(is_declared)
+    };
+    if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
+        let (most, furthest) = (Reservation::MAX, RebalanceRequest::FURTHEST);
+        let message =
+            format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
+        return Err(Failure::invalid(message));
+    }
+    if !reservations.is_empty() && !app.all_know(RESERVATIONS).await {
+        return Err(conflict(
+            "a server is silent, or runs an earlier version, which knows no reservations; upgrade it first",
+        ));
+    }
+    let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;
+    Ok(Command::Rebalance { at, step: RebalanceStep::Start { seen, changes, reservations } })
 }
 
 /// Stops the rebalance that is in progress.

@@ -229,6 +229,7 @@ async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
     }
     super::versions::check_adaptive(app, spec).await?;
     super::versions::check_clocks(app, spec).await?;
+    super::versions::check_gangs(app, spec).await?;
     let is_measured = |service: &icefield_spec::Service| service.metrics.is_some() || !service.objectives.is_empty();
     if spec.push.is_some() || spec.telemetry.is_some() || spec.services.values().any(is_measured) {
         super::declarations::check_side_by_side(app).await?;

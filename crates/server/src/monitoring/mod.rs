@@ -11,6 +11,7 @@ mod export;
 mod outside;
 mod own_metrics;
 mod prometheus;
+mod rebalance;
 mod record;
 mod risks;
 mod sizes;
@@ -33,6 +34,7 @@ pub(crate) use self::deliver::run_program;
 pub(crate) use self::outside::{Outside, OutsideError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
+pub(crate) use self::rebalance::outlook;
 use self::store::HistoryStore;
 pub(crate) use self::traces::Traces;
 use crate::http::App;
@@ -123,6 +125,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = autoscale::learn(&app) => {}
                 () = sizes::learn(&app) => {}
                 () = export::run(&app) => {}
+                () = rebalance::run(&app) => {}
             }
             (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
             lock(&app.monitoring.autoscalers).clear();

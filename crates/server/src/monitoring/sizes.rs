@@ -30,7 +30,7 @@ const SOON: u32 = 60;
 /// The measured use of a service's replicas.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MeasuredUse {
-    used: Size,
+    pub(super) used: Size,
     proposed: Size,
     /// The seconds that were measured in the last day.
     measured: u32,

@@ -259,7 +259,11 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
         let to = Assignment { node: to, revision: replica.revision.unwrap(), ports: Default::default() };
         let kind = ChangeKind::Move { from, to };
         let change = Change { replica: "web/0".parse().unwrap(), kind, reason: "a better layout".into() };
-        let start = |version| RebalanceStart { version: StateVersion::new(version), changes: vec![change.clone()] };
+        let start = |version| RebalanceStart {
+            reservations: Vec::new(),
+            version: StateVersion::new(version),
+            changes: vec![change.clone()],
+        };
         let late = client.rebalance_start(&start(1)).await.unwrap_err().to_string();
         assert!(late.contains("have changed since this was proposed"), "{late}");
         let started = client.rebalance_start(&start(u64::MAX)).await.unwrap().rebalance.unwrap();

@@ -24,6 +24,9 @@ impl Check<'_> {
             }
         }
         self.spreads(path, service);
+        if service.rules.gang && service.daemon {
+            self.report(format!("{path}.gang"), "a daemon runs on every node that fits, so it cannot be a gang");
+        }
         for taint in tolerate {
             if self.declared.any && !self.declared.taints.contains(taint.as_str()) {
                 let help = self.unknown_help(taint, "taints", self.declared.taints.iter().copied());

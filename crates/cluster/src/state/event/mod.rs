@@ -187,6 +187,7 @@ impl EventDetails {
             Self::System { node, .. } | Self::Node { node, .. } => format!("node {node}"),
             Self::Placement { replica, .. } => replica.to_string(),
             Self::Volume(event) => event.subject(),
+            Self::Rebalance(RebalanceEvent::Reserved { .. } | RebalanceEvent::Released { .. }) => "reservations".into(),
             Self::Rebalance(_) => "rebalance".into(),
             Self::Job { job, .. } => format!("job {job}"),
             Self::Trust(event) => event.subject(),

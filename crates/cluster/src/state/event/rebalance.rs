@@ -1,8 +1,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::count::count;
+use crate::state::ReleaseCause;
 
-/// The start or the end of a rebalancing.
+/// The start or the end of a rebalancing, or of its reservations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceEvent {
@@ -27,6 +28,20 @@ pub enum RebalanceEvent {
         /// The reason; `None` if another spec was put in force.
         reason: Option<String>,
     },
+    /// Room is kept for expected replicas.
+    Reserved {
+        /// The number of replicas whose room was free.
+        held: u32,
+        /// The number of replicas in the plan.
+        planned: u32,
+    },
+    /// Reservations were given up.
+    Released {
+        /// Their number.
+        released: u32,
+        /// The reason.
+        cause: ReleaseCause,
+    },
 }
 
 impl RebalanceEvent {
@@ -38,6 +53,19 @@ impl RebalanceEvent {
             Self::Ended { left, moves, reason } => {
                 let reason = reason.as_deref().unwrap_or("another spec was put in force");
                 format!("ended with {left} of {moves} moves undone: {reason}")
+            }
+            Self::Reserved { held, planned } if held == planned => {
+                format!("room is reserved for {}", count((*held).into(), "expected replica"))
+            }
+            Self::Reserved { held, planned } => {
+                format!("room is reserved for {held} of {planned} expected replicas; that of the others is taken")
+            }
+            Self::Released { released, cause } => {
+                let reason = match cause {
+                    ReleaseCause::Expired => "the expected load has not come",
+                    ReleaseCause::Needed => "a running replica needs a node",
+                };
+                format!("{} given up: {reason}", count((*released).into(), "reservation"))
             }
         }
     }

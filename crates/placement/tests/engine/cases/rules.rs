@@ -26,6 +26,7 @@ pub(super) fn rules() -> impl Strategy<Value = Rules> {
             tolerate,
             layout,
             move_cost: None,
+            gang: false,
         },
     )
 }

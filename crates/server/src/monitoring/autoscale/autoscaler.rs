@@ -13,7 +13,7 @@ const PATIENCE: u32 = 3;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Autoscaler {
-    pub(super) auto: Autoscale,
+    pub(in crate::monitoring) auto: Autoscale,
     /// The size of a replica. Needs that were measured with another one mean nothing.
     cpu: Cpu,
     meter: Meter,

@@ -79,6 +79,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             changes: future
                 .iter()
                 .flat_map(|(trace, _)| changes(&autoscaler, trace, autoscaler.proposed.unwrap_or(service.replicas)))
+                .take(CHANGES)
                 .collect(),
             autoscale: auto.clone(),
             service: name,
@@ -97,16 +98,28 @@ fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32),
     }
 }
 
-/// Returns the first changes that the service's scaler would make for `trace`.
-fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> Vec<(Timestamp, u32)> {
+/// Returns the most replicas that a service with `replicas` is expected to have within `ahead` seconds.
+pub(in crate::monitoring) fn most_replicas(
+    autoscaler: &Autoscaler,
+    replicas: u32,
+    time: (u32, u32),
+    ahead: u32,
+) -> u32 {
+    let Some(profile) = &autoscaler.lessons.profile else { return replicas };
+    let trace = expected_trace(profile, autoscaler.need, time, ahead.min(seconds(autoscaler.auto.day)));
+    changes(autoscaler, &trace, replicas).map(|(_, replicas)| replicas).fold(replicas, u32::max)
+}
+
+/// Returns the changes that the service's scaler would make for `trace`.
+fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> impl Iterator<Item = (Timestamp, u32)> {
     let mut scaler = autoscaler.scaler.clone();
-    let change = |(at, need): (usize, &f32)| {
+    let change = move |(at, need): (usize, &f32)| {
         let now = trace.time(at);
         let seen = Observation { now, step: trace.step, replicas, unhealthy: 0, need: Some(*need), may_shrink: true };
         let (next, _) = scaler.decide(&autoscaler.auto, &autoscaler.lessons, seen);
         (std::mem::replace(&mut replicas, next) != next).then(|| (timestamp(now), next))
     };
-    trace.needs.iter().enumerate().filter_map(change).take(CHANGES).collect()
+    trace.needs.iter().enumerate().filter_map(change)
 }
 
 /// Runs the last `days` of a service through all rules.

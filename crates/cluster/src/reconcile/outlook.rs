@@ -1,0 +1,90 @@
+//! Measurements and forecasts as inputs of the search for a better layout. Traffic and risks are not among them, because they are in
+//! the state, and count in every placement.
+
+use std::collections::BTreeMap;
+
+use icefield_api::Reservation;
+use icefield_placement::{Change, ChangeKind, Demand, Engine, Objective, ReplicaId, Weight};
+use icefield_spec::{Amount, Cpu, ReplicaIndex, Service, ServiceName, Size, Spec, Timestamp};
+
+use super::host::{UnjoinedNodes, host};
+use super::objective::objective;
+use crate::State;
+
+/// The resource as which the engine knows the measured use of processors, in thousandths of a core.
+const USE: &str = "cpu-in-use";
+/// The amount of it that every node has. No node runs out of it, so it only costs points.
+const PLENTY: u64 = 1 << 40;
+/// The percentage of a node's processors that can be in use at no cost.
+const COMFORT: u64 = 70;
+/// The cost of each thousandth of a core beyond that, in billionths of a point: 100 points for a core.
+const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
+
+/// The facts that only the leader's history knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Outlook {
+    /// The mean use of processors by one replica of each service.
+    pub usage: BTreeMap<ServiceName, Cpu>,
+    /// The number of further replicas that each service is expected to need before [`Self::until`].
+    pub expected: BTreeMap<ServiceName, u32>,
+    /// The end of the forecasts, and of the reservations for them.
+    pub until: Timestamp,
+}
+
+/// The replicas that stand for expected load in an engine, with their sizes.
+#[derive(Debug, Default)]
+pub(super) struct Placeholders(BTreeMap<ReplicaId, Size>);
+
+impl Outlook {
+    /// Makes it a cost in `engine` that a node's replicas use nearly all of its processors, whatever they have declared.
+    pub(super) fn price_usage(&self, engine: &mut Engine, state: &State, spec: &Spec) {
+        if self.usage.is_empty() {
+            return;
+        }
+        for mut host in spec.fleet().filter_map(|node| host(state, &node, UnjoinedNodes::Absent)) {
+            let comfort = (host.cpu.millis().saturating_mul(COMFORT) / 100).min(PLENTY);
+            host.resources.insert(USE.into(), Amount::Count(PLENTY));
+            host.reserve.resources.insert(USE.into(), Amount::Count(PLENTY - comfort));
+            engine.set_host(host);
+        }
+        let mut objective: Objective = objective(spec);
+        objective.soft_reserve.insert(USE.into(), OVERLOAD);
+        engine.set_objective(objective);
+    }
+
+    /// Adds the measured use and the expected replicas of a service to its demands.
+    pub(super) fn extend(&self, name: &ServiceName, demands: &mut Vec<Demand>, placeholders: &mut Placeholders) {
+        if let Some(used) = self.usage.get(name) {
+            // No node has a thousand cores for one replica, so a larger number is a lie of a node.
+            let used = Amount::Count(used.millis().min(1_000_000));
+            for demand in demands.iter_mut() {
+                demand.resources.insert(USE.into(), used);
+            }
+        }
+        let room = (Reservation::MAX - placeholders.0.len()) as u32;
+        let count = self.expected.get(name).map_or(0, |count| room.min(*count));
+        let Some(like) = demands.last().filter(|_| count > 0) else { return };
+        let first = demands.iter().flat_map(|demand| &demand.indexes).map(|index| index.get() + 1).max().unwrap_or(0);
+        let indexes: Vec<ReplicaIndex> = (first..first + count).map(ReplicaIndex::new).collect();
+        let size = Size { cpu: like.cpu, memory: like.memory };
+        placeholders.0.extend(indexes.iter().map(|index| (ReplicaId::new(name.clone(), *index), size)));
+        // With the lowest priority they evict nothing.
+        let priority = *Service::PRIORITIES.start();
+        demands.push(Demand { indexes, priority, ties: BTreeMap::new(), ..like.clone() });
+    }
+}
+
+impl Placeholders {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Removes the placements of placeholders from `changes`, and returns them as reservations.
+    pub(super) fn reserve(&self, changes: &mut Vec<Change>, until: Timestamp) -> Vec<Reservation> {
+        let reservation = |change: Change| {
+            let ChangeKind::Place { to } = change.kind else { return None };
+            Some(Reservation { size: self.0[&change.replica], service: change.replica.service, node: to.node, until })
+        };
+        changes.extract_if(.., |change| self.0.contains_key(&change.replica)).filter_map(reservation).collect()
+    }
+}

@@ -1,0 +1,45 @@
+//! The leader's part in reservations: it puts them in force, and ends them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::Reservation;
+use icefield_placement::{Change, ChangeKind, ReplicaId, Unplaced};
+use icefield_spec::{Name, Size, Timestamp};
+
+use super::incremental_planner::IncrementalPlanner;
+use crate::state::reservations::add;
+use crate::state::{RebalanceStep, ReleaseCause};
+use crate::{Command, State};
+
+/// Returns the command that ends expired reservations, or that holds the planned ones once no rebalancing is under way. The state
+/// must have been solved.
+pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestamp) -> Option<Command> {
+    let reservations = &state.reservations;
+    if reservations.held().any(|own| own.until <= now) {
+        return Some(Command::Rebalance { at: now, step: RebalanceStep::Release { cause: ReleaseCause::Expired } });
+    }
+    if reservations.planned.is_empty() || state.rebalance.is_some() {
+        return None;
+    }
+    // Room that is not free would be taken from the replicas that have it.
+    let mut taken: BTreeMap<Name, Size> = BTreeMap::new();
+    let fits = |own: &&Reservation| {
+        let (room, taken) = (planner.room_on(&own.node), taken.entry(own.node.clone()).or_default());
+        let sum = add(*taken, own.size);
+        let fits = sum.cpu <= room.cpu && sum.memory <= room.memory;
+        *taken = if fits { sum } else { *taken };
+        fits
+    };
+    let reservations = reservations.planned.iter().filter(fits).cloned().collect();
+    Some(Command::Rebalance { at: now, step: RebalanceStep::Hold { seen: state.version, reservations } })
+}
+
+/// Returns the command that gives up all reservations, if `changes` would leave a running replica without a node while there are any.
+pub(super) fn in_the_way(state: &State, changes: &[Change], unplaced: &[Unplaced], now: Timestamp) -> Option<Command> {
+    state.reservations.held().next()?;
+    let unplaced: BTreeSet<&ReplicaId> = unplaced.iter().map(|own| &own.replica).collect();
+    let is_stopped =
+        |change: &Change| matches!(change.kind, ChangeKind::Remove { .. }) && unplaced.contains(&change.replica);
+    let step = RebalanceStep::Release { cause: ReleaseCause::Needed };
+    changes.iter().any(is_stopped).then_some(Command::Rebalance { at: now, step })
+}

@@ -1,0 +1,141 @@
+//! The choice of a run's replicas. The nodes' free memory rules out most shapes, and the servers' plan decides about the rest.
+
+use icefield_api::{NodeState, NodeStatus, UnplacedReason};
+use icefield_client::Client;
+use icefield_quantum::{ControlFlow, Method, Task};
+use icefield_spec::{Bytes, Name};
+
+use super::declare::{Draft, Shape};
+use crate::command_error::CommandError;
+use crate::connect;
+use crate::render::count;
+use crate::render::quantum::memory;
+
+/// The labels that make nodes near each other, the nearest first.
+const NEARNESS: [&str; 2] = ["rack", "zone"];
+
+struct Fitting<'a> {
+    client: &'a Client,
+    draft: &'a Draft,
+    task: &'a Task,
+    nodes: Vec<NodeStatus>,
+    /// The labels to try in turn; `None` stands for any nodes.
+    labels: Vec<Option<String>>,
+    /// The rules that have refused the first shape that was planned.
+    obstacles: Vec<UnplacedReason>,
+}
+
+/// Returns the shape with the fewest and nearest replicas that the cluster has room for, and the node of each replica.
+pub(super) async fn choose(
+    client: &Client,
+    draft: &Draft,
+    task: &Task,
+    replicas: Option<u32>,
+    within: Option<&str>,
+) -> Result<(Shape, Vec<Name>), CommandError> {
+    let qubits = task.program().qubits;
+    let most = task.replica_counts(qubits).last().unwrap_or(1);
+    if replicas.is_some_and(|replicas| replicas > most) {
+        let reason = match task.method() {
+            Method::Statevector if task.program().flow == ControlFlow::Dynamic => {
+                "a program with `while` or computations on measured bits runs on one replica".to_owned()
+            }
+            Method::Statevector => {
+                format!("{} can be split over at most {}", count(qubits as u64, "qubit"), count(most.into(), "replica"))
+            }
+            other => format!("the method {other} runs on one replica; only --method statevector is split"),
+        };
+        return Err(CommandError::new(reason));
+    }
+    let mut nodes = client.status(None, connect::NO_WAIT).await?.nodes;
+    nodes.retain(|node| node.state == NodeState::Ready);
+    let labels = match within {
+        Some(label) => vec![Some(label.to_owned())],
+        None => {
+            let known = NEARNESS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
+            known.map(|label| Some(label.to_owned())).chain([None]).collect()
+        }
+    };
+    let mut fitting = Fitting { client, draft, task, nodes, labels, obstacles: Vec::new() };
+    let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
+    match fitting.first(qubits, counts).await? {
+        Some(found) => Ok(found),
+        None => Err(fitting.refusal(replicas).await?),
+    }
+}
+
+impl Fitting<'_> {
+    /// Returns the first shape with one of `counts` replicas that has room, if the circuit had `qubits` qubits.
+    async fn first(
+        &mut self,
+        qubits: usize,
+        counts: impl Iterator<Item = u32>,
+    ) -> Result<Option<(Shape, Vec<Name>)>, CommandError> {
+        for replicas in counts {
+            let Ok(bytes) = u64::try_from(self.task.memory(qubits, replicas).min(1 << 100).next_multiple_of(1 << 20))
+            else {
+                continue;
+            };
+            let room = |node: &NodeStatus| node.memory.get().saturating_sub(node.memory_used.get()) / bytes;
+            if self.nodes.iter().map(room).sum::<u64>() < u64::from(replicas) {
+                continue;
+            }
+            let labels = if replicas == 1 { vec![None] } else { self.labels.clone() };
+            let last = labels.len() - 1;
+            for (at, within) in labels.into_iter().enumerate() {
+                let shape = Shape { replicas, memory: Bytes::new(bytes), within };
+                let mut plan = self.client.plan(&self.draft.request(&shape)?).await?;
+                if let Some(unplaced) = plan.unplaced.into_iter().find(|replica| replica.service == self.draft.name) {
+                    if self.obstacles.is_empty() && at == last {
+                        self.obstacles = unplaced.reasons;
+                    }
+                    continue;
+                }
+                let nodes: Vec<Name> =
+                    plan.placement.remove(&self.draft.name).unwrap_or_default().into_values().collect();
+                // On a single node, no checkpoint would outlive it.
+                if at == last || nodes.iter().any(|node| *node != nodes[0]) {
+                    return Ok(Some((shape, nodes)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Explains that the circuit does not fit, and finds the most qubits that would.
+    async fn refusal(mut self, replicas: Option<u32>) -> Result<CommandError, CommandError> {
+        let (task, obstacles) = (self.task, std::mem::take(&mut self.obstacles));
+        let qubits = task.program().qubits;
+        let (mut fits, mut too_many) = (0, qubits + usize::from(replicas.is_some()));
+        while too_many - fits > 1 {
+            let middle = fits.midpoint(too_many);
+            match self.first(middle, task.replica_counts(middle)).await? {
+                Some(_) => fits = middle,
+                None => too_many = middle,
+            }
+        }
+        let free = self.nodes.iter().map(|node| u128::from(node.memory.get().saturating_sub(node.memory_used.get())));
+        let on = replicas.map_or_else(|| "this cluster".to_owned(), |replicas| count(replicas.into(), "replica"));
+        let mut error =
+            CommandError::new(format!("a circuit of {} does not fit on {on}", count(qubits as u64, "qubit"))).cause(
+                format!(
+                    "the method {} needs {}, and the nodes have {} free in all",
+                    task.method(),
+                    memory(task.memory(qubits, 1)),
+                    memory(free.sum()),
+                ),
+            );
+        for UnplacedReason { rule, nodes, .. } in obstacles {
+            error = error.cause(format!("{rule} rules out {}", count(nodes, "node")));
+        }
+        Ok(match (fits, task.method()) {
+            (0, Method::Mps | Method::TensorNetwork | Method::Sparse) => error.hint("lower --memory or --cpu"),
+            (0, _) => error.hint("there is no room for any circuit; lower --cpu, or make room"),
+            _ if fits == qubits => error.hint("it fits without --replicas"),
+            (_, Method::Statevector) => error
+                .cause(format!("{} would fit", count(fits as u64, "qubit")))
+                .hint("a circuit with little entanglement may run with --method mps"),
+            _ => error.cause(format!("{} would fit", count(fits as u64, "qubit"))),
+        })
+    }
+}

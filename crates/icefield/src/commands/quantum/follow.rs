@@ -1,0 +1,144 @@
+//! Following a run. Its states come from a command beside its first replica, so they take the same way and need the same rights as
+//! `icefield exec`.
+
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+use console::Term;
+use futures_util::StreamExt as _;
+use icefield_api::{ReplicaState, ServiceStatus, SessionRequest};
+use icefield_client::{Client, ClientError};
+use icefield_quantum::RunState;
+use icefield_spec::{ReplicaIndex, ServiceName};
+
+use crate::command_error::CommandError;
+use crate::output;
+use crate::render::{self, LiveText};
+use crate::status_follower::StatusFollower;
+
+/// The longest line with a state.
+const MAX_LINE: usize = 128 << 20;
+
+/// The number of restarts of one replica after which a run has failed.
+const MAX_RESTARTS: u32 = 3;
+
+/// The time between two lines of progress where they cannot be overwritten.
+const PLAIN_PAUSE: Duration = Duration::from_secs(5);
+
+/// The things that are known about a run, and their display.
+struct Display {
+    live: LiveText,
+    state: RunState,
+    /// The reason why a replica is not running.
+    waiting: Option<String>,
+    is_first_running: bool,
+    printed: (Instant, String),
+}
+
+impl Display {
+    fn refresh(&mut self) -> Result<(), CommandError> {
+        let line = render::quantum::progress(&self.state, self.waiting.as_deref());
+        if self.live.is_live() {
+            return self.live.show(&line);
+        }
+        if self.printed.0.elapsed() >= PLAIN_PAUSE && self.printed.1 != line {
+            output::print_to_stderr(&line);
+            self.printed = (Instant::now(), line);
+        }
+        Ok(())
+    }
+}
+
+/// Shows the progress of a run, and returns its final state.
+pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
+    let display = RefCell::new(Display {
+        live: LiveText::new(Term::stderr()),
+        state: RunState::Connecting,
+        waiting: None,
+        is_first_running: false,
+        printed: (Instant::now(), String::new()),
+    });
+    let end = tokio::select! {
+        end = states(client, run, &display) => end,
+        end = replicas(client, run, &display) => end,
+    };
+    let live = &mut display.borrow_mut().live;
+    if live.is_live() {
+        live.show("")?;
+    }
+    end
+}
+
+/// Reads the states of the run from its first replica, wherever that is, until one is final.
+async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) -> Result<RunState, CommandError> {
+    let command = ["/proc/self/exe", "quantum", "watch"].map(String::from).into();
+    let request = SessionRequest::Exec { command, input: false, terminal: None };
+    let mut pause = Duration::from_millis(20);
+    loop {
+        tokio::time::sleep(pause).await;
+        if !display.borrow().is_first_running {
+            continue;
+        }
+        // Each session is an entry of the audit log.
+        pause = Duration::from_millis(500);
+        let session = match client.session(run, ReplicaIndex::new(0), &request).await {
+            Ok(session) => session,
+            Err(ClientError::Refused(body)) if is_about_rights(body.code) => {
+                return Err(ClientError::Refused(body).into());
+            }
+            Err(_) => continue,
+        };
+        let Ok(mut chunks) = session.read("output").await else { continue };
+        let mut line = Vec::new();
+        while let Some(Ok(chunk)) = chunks.next().await {
+            for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(part);
+                if line.len() > MAX_LINE {
+                    return Ok(RunState::Failed("its results are too large".into()));
+                }
+                if part.ends_with(b"\n") {
+                    let state: RunState = serde_json::from_slice(&std::mem::take(&mut line)).map_err(|error| {
+                        CommandError::caused_by(format!("the state of {run} cannot be read"), &error)
+                    })?;
+                    if state.is_final() {
+                        return Ok(state);
+                    }
+                    let mut display = display.borrow_mut();
+                    display.state = state;
+                    display.refresh()?;
+                }
+            }
+        }
+    }
+}
+
+const fn is_about_rights(code: icefield_api::ErrorCode) -> bool {
+    matches!(code, icefield_api::ErrorCode::Forbidden | icefield_api::ErrorCode::Unauthenticated)
+}
+
+/// Follows the replicas of the run. Returns if they keep crashing, or if the run is gone.
+async fn replicas(client: &Client, run: &ServiceName, display: &RefCell<Display>) -> Result<RunState, CommandError> {
+    let mut statuses = StatusFollower::new(client);
+    loop {
+        let status = statuses.next(Duration::from_secs(1)).await;
+        let status = status
+            .map_err(|error| error.hint(format!("the run goes on; `icefield quantum result {run}` waits for it")))?;
+        if let Some(status) = status {
+            let service = status.services.iter().find(|service| service.name == *run && service.desired > 0);
+            let ServiceStatus { replicas, .. } =
+                service.ok_or_else(|| CommandError::new(format!("{run} was stopped")))?;
+            if let Some(replica) = replicas.iter().find(|replica| replica.restarts >= MAX_RESTARTS) {
+                let (index, how) = (replica.index, replica.message.as_deref().unwrap_or("it gave no reason"));
+                return Ok(RunState::Failed(format!("replica {index} has ended {} times: {how}", replica.restarts)));
+            }
+            let runs = |state| matches!(state, ReplicaState::Running | ReplicaState::Healthy);
+            let mut display = display.borrow_mut();
+            display.is_first_running = replicas.first().is_some_and(|first| runs(first.state));
+            display.waiting = replicas.iter().find(|replica| !runs(replica.state)).map(|replica| {
+                let reason = replica.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+                format!("waiting for replica {}{reason}", replica.index)
+            });
+        }
+        display.borrow_mut().refresh()?;
+    }
+}

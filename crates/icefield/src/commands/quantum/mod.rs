@@ -1,0 +1,217 @@
+//! `icefield quantum`: a run is a service whose replicas are a gang, in a declaration of its own.
+
+mod circuit;
+mod declare;
+mod fit;
+mod follow;
+mod replica;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use icefield_api::SCHEMA;
+use icefield_client::Client;
+use icefield_quantum::{Outcome, RunState, Task};
+use icefield_spec::{Cpu, Name, ServiceName};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::circuit::CircuitArgs;
+use self::declare::{Draft, Shape};
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::command_error::CommandError;
+use crate::wanted::in_force;
+use crate::{connect, output, render};
+
+/// The exit code after Ctrl-C.
+const INTERRUPTED: u8 = 130;
+
+/// Simulates OpenQASM circuits on the cluster
+#[derive(Debug, Args)]
+pub(crate) struct QuantumArgs {
+    #[command(subcommand)]
+    command: QuantumCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum QuantumCommand {
+    /// Runs a circuit, and prints its results
+    ///
+    /// A state vector that fits on no single node is split over replicas, which go on from a checkpoint if a node is lost. Progress
+    /// goes to standard error. Ctrl-C ends the run.
+    Run(Box<RunArgs>),
+    /// Reads a circuit, and prints its size and the memory that it needs. Needs no cluster
+    Check {
+        #[command(flatten)]
+        circuit: Box<CircuitArgs>,
+        #[command(flatten)]
+        json: JsonArgs,
+    },
+    /// Lists the runs that are under way, or whose results nobody has fetched
+    List {
+        #[command(flatten)]
+        json: JsonArgs,
+    },
+    /// Waits for a run, prints its results, and removes it. Ctrl-C leaves it running
+    Result {
+        /// The run
+        run: ServiceName,
+        #[command(flatten)]
+        json: JsonArgs,
+    },
+    /// Ends a run without its results
+    Stop {
+        /// The run
+        run: ServiceName,
+    },
+    /// Reads a circuit for another process, which limits this one
+    #[command(hide = true)]
+    Read,
+    /// Takes part in a run for an agent
+    #[command(hide = true)]
+    Replica { task: PathBuf },
+    /// Prints the states of a run, beside its first replica
+    #[command(hide = true)]
+    Watch,
+}
+
+#[derive(Debug, Args)]
+struct RunArgs {
+    #[command(flatten)]
+    circuit: CircuitArgs,
+    /// The number of replicas to split the state over: 1, 2, 4, … [default: the fewest that it fits on]
+    #[arg(long, value_name = "N", value_parser = power_of_two, help_heading = "Placement")]
+    replicas: Option<u32>,
+    /// A label whose value the nodes of all replicas must share [default: rack, else zone, as far as there is room]
+    #[arg(long, value_name = "LABEL", help_heading = "Placement")]
+    within: Option<String>,
+    /// The processor time that is reserved for each replica. It also uses what is idle
+    #[arg(long, value_name = "CORES", default_value = "1", help_heading = "Placement")]
+    cpu: Cpu,
+    /// The namespace whose quota the run counts towards [default: yours, if you have only one, else quantum]
+    #[arg(long, value_name = "NAME", help_heading = "Placement")]
+    namespace: Option<Name>,
+    /// Print the name of the run and return at once; `icefield quantum result` fetches its results
+    #[arg(long)]
+    detach: bool,
+    #[command(flatten)]
+    json: JsonArgs,
+}
+
+fn power_of_two(text: &str) -> Result<u32, &'static str> {
+    let count = text.parse::<u32>().ok().filter(|count| count.is_power_of_two() && *count <= Task::MAX_REPLICAS);
+    count.ok_or("it must be a power of two from 1 to 256")
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError> {
+    let on_cluster = |work: &dyn Fn(&tokio::runtime::Runtime, &Client) -> Result<u8, CommandError>| {
+        work(&connect::runtime()?, &connect::require(cluster)?)
+    };
+    match arguments.command {
+        QuantumCommand::Run(arguments) => {
+            let task = arguments.circuit.task()?;
+            on_cluster(&|runtime, client| runtime.block_on(start(client, &task, &arguments)))
+        }
+        QuantumCommand::Check { circuit, json } => check(&circuit.task()?, json.json),
+        QuantumCommand::List { json } => on_cluster(&|runtime, client| runtime.block_on(list(client, json.json))),
+        QuantumCommand::Result { run, json } => on_cluster(&|runtime, client| {
+            runtime.block_on(async {
+                let run = declare::find(&in_force(client).await?, &run)?;
+                let end = follow::until_end(client, &run).await?;
+                conclude(client, &run, end, json.json).await
+            })
+        }),
+        QuantumCommand::Stop { run } => on_cluster(&|runtime, client| {
+            runtime.block_on(async {
+                let run = declare::find(&in_force(client).await?, &run)?;
+                declare::remove(client, &run).await?;
+                output::line(&format!("{run} is stopped")).map(|()| 0)
+            })
+        }),
+        QuantumCommand::Read => circuit::read_for_parent(),
+        QuantumCommand::Replica { task } => replica::run(&task),
+        QuantumCommand::Watch => Ok(icefield_quantum::watch(".".as_ref(), &mut std::io::stdout().lock()).map(|()| 0)?),
+    }
+}
+
+fn check(task: &Task, json: bool) -> Result<u8, CommandError> {
+    let program = task.program();
+    if json {
+        output::json(&serde_json::json!({
+            "schema": SCHEMA,
+            "qubits": program.qubits,
+            "operations": program.operations,
+            "registers": program.registers,
+            "flow": program.flow,
+            "method": task.method(),
+            "memory": task.memory(program.qubits, 1) as f64,
+        }))?;
+    } else {
+        output::print(&render::quantum::check(task))?;
+    }
+    Ok(0)
+}
+
+async fn list(client: &Client, json: bool) -> Result<u8, CommandError> {
+    let (spec, status) = (in_force(client).await?, client.status(None, connect::NO_WAIT).await?);
+    let runs: Vec<_> = status.services.iter().filter(|service| declare::is_run(&spec, &service.name)).collect();
+    match json {
+        true => output::json(&serde_json::json!({"schema": SCHEMA, "runs": runs}))?,
+        false => output::print(&render::quantum::runs(&runs, &spec))?,
+    }
+    Ok(0)
+}
+
+async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, CommandError> {
+    let draft = Draft::new(client, task, arguments.namespace.clone(), arguments.cpu).await?;
+    let (shape, nodes): (Shape, _) =
+        fit::choose(client, &draft, task, arguments.replicas, arguments.within.as_deref()).await?;
+    let run = &draft.name;
+    // From here on, a signal must not end this process before it has removed the run.
+    let mut signals =
+        [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
+    if let Err(error) = draft.apply(client, &shape).await {
+        let _ = declare::remove(client, run).await;
+        return Err(error);
+    }
+    output::print_to_stderr(&render::quantum::started(run, task, shape.memory, &nodes));
+    if arguments.detach {
+        match arguments.json.json {
+            true => output::json(&serde_json::json!({"schema": SCHEMA, "run": run}))?,
+            false => output::line(run.as_str())?,
+        }
+        return Ok(0);
+    }
+    let signalled = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
+    tokio::select! {
+        end = follow::until_end(client, run) => conclude(client, run, end?, arguments.json.json).await,
+        _ = signalled => {
+            declare::remove(client, run).await?;
+            output::print_to_stderr(&format!("\n{run} is stopped\n"));
+            Ok(INTERRUPTED)
+        }
+    }
+}
+
+/// Prints the end of a run, and only then removes it: results that cannot be printed can be fetched again.
+async fn conclude(client: &Client, run: &ServiceName, end: RunState, json: bool) -> Result<u8, CommandError> {
+    let result = match end {
+        RunState::Done(outcome) => print(&outcome, json).map(|()| Ok(0))?,
+        RunState::Failed(reason) => Err(CommandError::new(format!("the run has failed: {reason}"))),
+        RunState::Connecting | RunState::Running(_) => Err(CommandError::new("the run has not ended")),
+    };
+    declare::remove(client, run).await?;
+    result
+}
+
+fn print(outcome: &Outcome, json: bool) -> Result<(), CommandError> {
+    #[derive(serde::Serialize)]
+    struct Versioned<'a> {
+        schema: u32,
+        #[serde(flatten)]
+        outcome: &'a Outcome,
+    }
+    match json {
+        true => output::json(&Versioned { schema: SCHEMA, outcome }),
+        false => output::print(&render::quantum::outcome(outcome)),
+    }
+}

@@ -1,0 +1,52 @@
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::str::FromStr;
+
+use icefield_quantum::{Gang, Replica, RunKey, Task};
+use icefield_spec::file_variable;
+
+use super::declare::{KEY, REPLICAS};
+use crate::command_error::CommandError;
+use crate::{connect, daemon, open_files};
+
+/// Takes part in the run whose task is in `package`, with the variables and the working folder that an agent gives a replica.
+pub(super) fn run(package: &Path) -> Result<u8, CommandError> {
+    daemon::log_to_stderr();
+    open_files::allow_many_files();
+    let folder = std::env::current_dir()?;
+    // The results wait in the folder until the run is removed. An agent would restart a replica that ends.
+    while Replica::has_ended(&folder) {
+        std::thread::park();
+    }
+    let task: Task = serde_json::from_slice(&std::fs::read(package.join(Task::FILE))?).map_err(|error| {
+        CommandError::caused_by("the task cannot be read; is this agent of another version?", &error)
+    })?;
+    let gang = std::env::var_os(REPLICAS).map(|_| gang()).transpose()?;
+    connect::runtime()?.block_on(Replica { task, folder, gang }.run())?;
+    // This frees all memory, and ends a simulation that has run out of time.
+    Err(Command::new("/proc/self/exe").arg0("icefield").args(std::env::args_os().skip(1)).exec().into())
+}
+
+fn gang() -> Result<Gang, CommandError> {
+    let key = std::fs::read(variable::<PathBuf>(&file_variable(KEY))?)?;
+    let endpoints =
+        variable::<PathBuf>("ICEFIELD_ENDPOINTS")?.join(format!("{}.json", variable::<String>("ICEFIELD_SERVICE")?));
+    let (rank, size): (usize, usize) = (variable("ICEFIELD_INDEX")?, variable(REPLICAS)?);
+    if rank >= size || !size.is_power_of_two() {
+        return Err(CommandError::new(format!("this run has {size} replicas, and cannot be scaled")));
+    }
+    Ok(Gang {
+        rank,
+        size,
+        node: variable("ICEFIELD_NODE")?,
+        listen: (variable("ICEFIELD_ADDRESS")?, variable(&format!("PORT_{}", Gang::PORT.to_uppercase()))?),
+        endpoints,
+        key: RunKey::from_pem(&key).map_err(|error| CommandError::new(error.to_string()))?,
+    })
+}
+
+fn variable<T: FromStr>(name: &str) -> Result<T, CommandError> {
+    let value = std::env::var(name).ok().and_then(|value| value.parse().ok());
+    value.ok_or_else(|| CommandError::new(format!("{name} is not set as an agent sets it")))
+}

@@ -1,0 +1,101 @@
+//! Gangs: the unplaced replicas of a group are placed all at once, or not at all.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_spec::{Name, ReplicaIndex};
+
+use super::group::Group;
+use super::id::{NodeId, ReplicaKey};
+use super::place::place_each;
+use super::preempt;
+use super::state::State;
+use crate::Exclusion;
+
+/// The most domains that are tried, besides that of the best node.
+const DOMAINS: usize = 8;
+
+/// Places all of `indexes` in the room that is free. Returns false, with the state unchanged, if that is not possible.
+pub(super) fn place(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> bool {
+    let is_placed =
+        |state: &mut State, rest: Vec<ReplicaIndex>| place_each(state, group, rest).is_empty().then_some(());
+    try_domains(state, group, indexes, indexes.len() as u64, is_placed).is_some()
+}
+
+/// Places all of `indexes` by evicting replicas of lower priority, and returns those. Evicts none unless all find room.
+pub(super) fn make_room(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> Vec<ReplicaKey> {
+    let evict = |state: &mut State, rest: Vec<ReplicaIndex>| {
+        let left = place_each(state, group, rest);
+        let evicted = preempt::make_room(state, group, left.clone());
+        left.into_iter()
+            .all(|index| state.spot(ReplicaKey { service: group.service, index }).is_some())
+            .then_some(evicted)
+    };
+    try_domains(state, group, indexes, 1, evict).unwrap_or_default()
+}
+
+/// Calls `complete` with the replicas to place until it succeeds, and undoes the attempts that fail.
+///
+/// A gang that is kept with itself ends up in the domain of its first replica, and the best node for that one may be in a domain
+/// without room for the others. So further attempts begin in the roomiest domains that have room for `least` replicas.
+fn try_domains<T>(
+    state: &mut State,
+    group: &Group,
+    indexes: &[ReplicaIndex],
+    least: u64,
+    complete: impl Fn(&mut State, Vec<ReplicaIndex>) -> Option<T>,
+) -> Option<T> {
+    let (first, rest) = indexes.split_first()?;
+    let mark = state.mark();
+    if let Some(done) = complete(state, indexes.to_vec()) {
+        return Some(done);
+    }
+    state.undo_to(mark);
+    for node in roomiest_domains(state, group, least) {
+        state.put(ReplicaKey { service: group.service, index: *first }, node, &[]);
+        if let Some(done) = complete(state, rest.to_vec()) {
+            return Some(done);
+        }
+        state.undo_to(mark);
+    }
+    None
+}
+
+/// Returns the labels whose values all replicas of the group must share.
+fn shared_labels<'a>(state: &'a State, group: &'a Group) -> impl Iterator<Item = &'a str> {
+    let own = &state.world.service(group.service).name;
+    group.demand.rules.keep_with.iter().filter(move |rule| rule.service == *own).map(|rule| rule.label.as_str())
+}
+
+/// Returns a node that admits a replica from each of the domains with the most room, the roomiest first.
+fn roomiest_domains(state: &mut State, group: &Group, least: u64) -> Vec<NodeId> {
+    group.hard.iter().for_each(|rule| rule.prepare(state));
+    let world = &state.world;
+    let columns: Vec<_> = shared_labels(state, group).filter_map(|label| world.columns.find(label)).collect();
+    if columns.is_empty() || !group.demand.ties.is_empty() {
+        return Vec::new();
+    }
+    let mut domains: BTreeMap<Vec<Option<&str>>, (u64, NodeId)> = BTreeMap::new();
+    for node in group.candidates(state, true) {
+        let times =
+            state.free(node).iter().zip(&group.need).filter(|(_, need)| **need > 0).map(|(free, need)| free / need);
+        let domain = columns.iter().map(|label| world.column(*label).value(node)).collect();
+        let (room, _) = domains.entry(domain).or_insert((0, node));
+        *room = room.saturating_add(times.min().map_or(u64::MAX, |times| times.max(0).unsigned_abs()));
+    }
+    let mut roomy: Vec<(u64, NodeId)> = domains.into_values().filter(|(room, _)| *room >= least).collect();
+    roomy.sort_by_key(|(room, _)| Reverse(*room));
+    roomy.into_iter().take(DOMAINS).map(|(_, node)| node).collect()
+}
+
+/// Returns the reason why an unplaced replica of a gang is on none of `admitting`, the nodes that would take it alone.
+pub(super) fn exclusion(state: &State, group: &Group, admitting: u64, examples: Vec<Name>) -> Exclusion {
+    let missing = state.world.service(group.service).replicas.iter().filter(|replica| replica.spot.is_none()).count();
+    let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
+    let fix = match group.quota_left(state) {
+        left if left < missing as u64 => format!("raise the namespace's quota, which has room for {left} of them"),
+        _ => format!("make room for all {missing} at once{within}, or drop gang"),
+    };
+    Exclusion { rule: format!("gang of {missing}"), nodes: admitting, examples, fix }
+}
