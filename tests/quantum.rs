@@ -48,6 +48,10 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
     refused(chain(60, 1, ""), &["60 qubits does not fit", "needs 16 EiB", "27 qubits would fit"]);
     refused(chain(26, 1, "--replicas 1"), &["does not fit on 1 replica", "it fits without --replicas"]);
     refused(chain(12, 1, "--cpu 3"), &["cpu rules out 4 nodes"]);
+    let run = environment.ok(words("quantum run EXAMPLES/grover.qasm --detach"));
+    wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");
+    refused(chain(60, 1, ""), &["other runs keep their room"]);
+    environment.ok(["quantum", "stop", run.trim()]);
     environment.write("endless.qasm", "qubit q; bit c;\nwhile (!c) { z q; }");
     refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 has not ended"]);
     environment.write("outside.qasm", "include \"/etc/passwd\";");
@@ -62,11 +66,16 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
 #[test]
 fn a_split_run_outlives_a_node_and_ctrl_c_removes_one() {
     let environment = TestEnvironment::new();
-    let cluster = DevCluster::start(&environment, &example("quantum"), None);
+    // Each rack has room for exactly four replicas, so those of a lost node must go to the other.
+    let racks = r#"cluster("lab")
+for name, rack in [("a", "1"), ("b", "1"), ("c", "2"), ("d", "2")]:
+    node(name, cpu = 2, memory = "1GiB", labels = {"rack": rack})"#;
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", racks), None);
     let whole = environment.json(chain(12, 1500, ""));
     let run =
         environment.json(chain(12, 1500, "--replicas 4 --checkpoint 0s --detach"))["run"].as_str().unwrap().to_owned();
     let status = cluster.until("the replicas run", |status| replicas(status).len() == 4 && all_healthy(status));
+    assert!(replicas(&status).iter().all(|replica| replica["node"] == "a" || replica["node"] == "b"), "{status}");
     let first = replicas(&status)[0];
     let state = format!("/proc/{}/cwd/state.json", first["pid"]);
     wait_for("a checkpoint", || {
@@ -107,7 +116,7 @@ namespace("physics", memory = "600MiB")"#;
     };
     let split = run(&student, chain(12, 3, "--replicas 2"));
     assert!(
-        split.code == Some(0) && split.stderr.starts_with("physics/run-") && split.stderr.contains("on n1, n2"),
+        split.code == Some(0) && split.stderr.starts_with("physics/chain-") && split.stderr.contains("on n1, n2"),
         "{split:#?}"
     );
     let beyond = run(&student, chain(26, 1, ""));

@@ -26,7 +26,7 @@ mod task;
 pub use gang::{Gang, InvalidKey, RunKey};
 pub use noise::{InvalidNoise, Noise};
 pub use observable::{InvalidObservable, Observable};
-pub use outcome::{Amplitude, Expectation, Outcome, Progress, Results, RunState};
+pub use outcome::{Amplitude, Expectation, Outcome, Progress, Results, RunState, Stage};
 pub use program::{ControlFlow, Program, Register};
 pub use qasm::{QasmError, QasmFile};
 pub use replica::{Replica, watch};

@@ -25,6 +25,20 @@ impl RunState {
     }
 }
 
+/// The state of a run without its details.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// The simulation has not begun.
+    Starting,
+    /// This share of the work is done.
+    Running(f64),
+    /// The results can be fetched.
+    Done,
+    /// The reason of its failure can be fetched.
+    Failed,
+}
+
 /// The progress of a simulation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {

@@ -6,7 +6,7 @@ use std::{fs, thread};
 
 use crate::gang::{Links, Network};
 use crate::simulation::{self, SimulationError};
-use crate::{Gang, Outcome, RunState, Task};
+use crate::{Gang, Outcome, RunState, Stage, Task};
 
 /// The file in which replica 0 has the state of the run.
 const STATE: &str = "state.json";
@@ -57,10 +57,17 @@ impl Replica {
         });
         run.state.write(&end)
     }
+}
 
-    /// True if the replica with this folder has written the final state of its run.
-    pub fn has_ended(folder: &Path) -> bool {
-        fs::read(folder.join(STATE)).is_ok_and(|json| is_final(&json))
+impl Stage {
+    /// Reads the stage of the run whose replica 0 has `folder`.
+    pub fn of(folder: &Path) -> Self {
+        match fs::read(folder.join(STATE)).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
+            None | Some(RunState::Connecting) => Self::Starting,
+            Some(RunState::Running(progress)) => Self::Running(progress.done),
+            Some(RunState::Done(_)) => Self::Done,
+            Some(RunState::Failed(_)) => Self::Failed,
+        }
     }
 }
 

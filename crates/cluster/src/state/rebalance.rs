@@ -4,7 +4,7 @@ use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventBatch, EventDetails, RebalanceEvent};
-use super::{Effect, PlaceRefusal, RebalanceStep, Refusal, State};
+use super::{Effect, PlaceRefusal, RebalanceStep, Refusal, ReleaseCause, State};
 
 /// A rebalancing that is under way: moves to a better layout, a few at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ impl State {
                 let mut events = EventBatch::new(at);
                 let ended = self.end_rebalance(Some(reason), &mut events);
                 self.log_all(events);
+                if self.reservations.held().next().is_some() {
+                    return Ok(self.release_reservations(at, ReleaseCause::Stopped));
+                }
                 let effect = self.reservations.clear();
                 Ok(if ended && effect == Effect::Nothing { Effect::Noted } else { effect })
             }

@@ -26,7 +26,7 @@ pub struct Reservations {
     pub(crate) claimed: BTreeSet<ServiceName>,
 }
 
-/// The reason why the leader gives up reservations.
+/// The reason why reservations are given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReleaseCause {
@@ -34,6 +34,8 @@ pub enum ReleaseCause {
     Expired,
     /// A running replica would otherwise have no node. All are given up.
     Needed,
+    /// A user has stopped the rebalancing. All are given up.
+    Stopped,
 }
 
 impl Reservations {

@@ -82,7 +82,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
     connect::runtime()?.block_on(async {
         if arguments.stop {
             client.rebalance_stop().await?;
-            output::line("nothing is being rebalanced any more")?;
+            output::line("nothing is being rebalanced any more, and no room is reserved")?;
             return Ok(0);
         }
         let request = RebalanceRequest {
@@ -97,6 +97,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
             return Ok(0);
         }
         output::print(&render::proposal(&proposal))?;
+        if arguments.ahead.is_some() && proposal.measured.forecasts == 0 {
+            output::line("No service is expected to grow in that time. Forecasts need two days of history; see `icefield forecast`.")?;
+        }
         if proposal.changes.is_empty() && proposal.reservations.is_empty() {
             return Ok(0);
         }

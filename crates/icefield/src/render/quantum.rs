@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use icefield_api::ServiceStatus;
-use icefield_quantum::{ControlFlow, Outcome, Progress, RunState, Task};
+use icefield_quantum::{ControlFlow, Outcome, Progress, RunState, Stage, Task};
 use icefield_spec::{Bytes, Name, ServiceName, Spec};
 
 use crate::paint::style;
@@ -146,17 +146,30 @@ fn histogram(heading: &str, counts: &BTreeMap<String, u64>) -> String {
 }
 
 /// Lists runs.
-pub(crate) fn runs(runs: &[&ServiceStatus], spec: &Spec) -> String {
+pub(crate) fn runs(runs: &[(&ServiceStatus, Option<Stage>)], spec: &Spec) -> String {
     if runs.is_empty() {
         return "There are no runs. `icefield quantum run FILE.qasm` starts one.\n".into();
     }
-    let mut table = Table::new(["RUN", "REPLICAS", "MEMORY OF EACH", "NODES"]);
-    for run in runs {
+    let mut table = Table::new(["RUN", "STAGE", "REPLICAS", "MEMORY OF EACH", "NODES"]);
+    for (run, stage) in runs {
+        let stage = match stage {
+            None => "unknown".to_owned(),
+            Some(Stage::Starting) => "starting".to_owned(),
+            Some(Stage::Running(done)) => format!("{:.0} %", (100.0 * done).floor()),
+            Some(Stage::Done) => style("done").green().to_string(),
+            Some(Stage::Failed) => style("failed").red().to_string(),
+        };
         let each = spec.services.get(&run.name).map(|service| memory(service.unit.memory.get().into()));
         let nodes: BTreeSet<&str> =
             run.replicas.iter().filter_map(|replica| Some(replica.node.as_ref()?.as_str())).collect();
         let nodes = Vec::from_iter(nodes).join(", ");
-        table.row([run.name.to_string(), format!("{}/{}", run.running, run.desired), each.unwrap_or_default(), nodes]);
+        table.row([
+            run.name.to_string(),
+            stage,
+            format!("{}/{}", run.running, run.desired),
+            each.unwrap_or_default(),
+            nodes,
+        ]);
     }
     table.render()
 }

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_spec::{Name, ReplicaIndex};
+use icefield_spec::ReplicaIndex;
 
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
+use super::obstacles::EXAMPLES;
 use super::place::place_each;
 use super::preempt;
 use super::state::State;
@@ -70,32 +71,51 @@ fn shared_labels<'a>(state: &'a State, group: &'a Group) -> impl Iterator<Item =
 
 /// Returns a node that admits a replica from each of the domains with the most room, the roomiest first.
 fn roomiest_domains(state: &mut State, group: &Group, least: u64) -> Vec<NodeId> {
-    group.hard.iter().for_each(|rule| rule.prepare(state));
-    let world = &state.world;
-    let columns: Vec<_> = shared_labels(state, group).filter_map(|label| world.columns.find(label)).collect();
-    if columns.is_empty() || !group.demand.ties.is_empty() {
+    if shared_labels(state, group).next().is_none() || !group.demand.ties.is_empty() {
         return Vec::new();
     }
+    group.hard.iter().for_each(|rule| rule.prepare(state));
+    let domains = rooms(state, group, group.candidates(state, true));
+    domains.into_iter().filter(|(room, _)| *room >= least).take(DOMAINS).map(|(_, node)| node).collect()
+}
+
+/// Returns the number of replicas that the free resources of `nodes` suffice for in each domain, with its first node. The roomiest
+/// domain comes first.
+fn rooms(state: &State, group: &Group, nodes: Vec<NodeId>) -> Vec<(u64, NodeId)> {
+    let world = &state.world;
+    let columns: Vec<_> = shared_labels(state, group).filter_map(|label| world.columns.find(label)).collect();
     let mut domains: BTreeMap<Vec<Option<&str>>, (u64, NodeId)> = BTreeMap::new();
-    for node in group.candidates(state, true) {
+    for node in nodes {
         let times =
             state.free(node).iter().zip(&group.need).filter(|(_, need)| **need > 0).map(|(free, need)| free / need);
         let domain = columns.iter().map(|label| world.column(*label).value(node)).collect();
         let (room, _) = domains.entry(domain).or_insert((0, node));
         *room = room.saturating_add(times.min().map_or(u64::MAX, |times| times.max(0).unsigned_abs()));
     }
-    let mut roomy: Vec<(u64, NodeId)> = domains.into_values().filter(|(room, _)| *room >= least).collect();
-    roomy.sort_by_key(|(room, _)| Reverse(*room));
-    roomy.into_iter().take(DOMAINS).map(|(_, node)| node).collect()
+    let mut rooms: Vec<(u64, NodeId)> = domains.into_values().collect();
+    rooms.sort_by_key(|(room, _)| Reverse(*room));
+    rooms
 }
 
-/// Returns the reason why an unplaced replica of a gang is on none of `admitting`, the nodes that would take it alone.
-pub(super) fn exclusion(state: &State, group: &Group, admitting: u64, examples: Vec<Name>) -> Exclusion {
-    let missing = state.world.service(group.service).replicas.iter().filter(|replica| replica.spot.is_none()).count();
+/// Completes the reasons why a replica of a gang is unplaced. `admitting` are the nodes that would take it alone.
+pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reasons: &mut Vec<Exclusion>) {
+    let missing =
+        state.world.service(group.service).replicas.iter().filter(|replica| replica.spot.is_none()).count() as u64;
+    if admitting.is_empty() {
+        for reason in reasons.iter_mut().filter(|_| missing > 1) {
+            reason.fix = format!("{}; that is for one of the {missing} replicas that need room at once", reason.fix);
+        }
+        return;
+    }
+    let nodes = admitting.len() as u64;
+    let examples = admitting.iter().take(EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
-    let fix = match group.quota_left(state) {
-        left if left < missing as u64 => format!("raise the namespace's quota, which has room for {left} of them"),
-        _ => format!("make room for all {missing} at once{within}, or drop gang"),
+    let fix = match (group.quota_left(state), rooms(state, group, admitting).first()) {
+        (left, _) if left < missing => format!("raise the namespace's quota, which has room for {left} of them"),
+        (_, Some((room, _))) if *room < missing => {
+            format!("make room for {missing}{within}, where there is room for {room}, or drop gang")
+        }
+        _ => format!("let the other rules admit all {missing} at once{within}, or drop gang"),
     };
-    Exclusion { rule: format!("gang of {missing}"), nodes: admitting, examples, fix }
+    reasons.insert(0, Exclusion { rule: format!("gang of {missing}"), nodes, examples, fix });
 }

@@ -7,7 +7,7 @@ use crate::Exclusion;
 use crate::rules::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode, Tie};
 
 /// The number of nodes that are named as examples.
-const EXAMPLES: usize = 3;
+pub(super) const EXAMPLES: usize = 3;
 
 /// Returns the rules that keep a replica of `group` off the nodes, each with the smallest change that would let one in.
 /// The node `except` is left out.
@@ -22,12 +22,12 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
     }
     let rules = Rules { state, group, all: all(group, tie) };
     let mut tallies: Vec<Option<ExcludedNodes>> = vec![None; rules.all.len()];
-    let (mut admitting, mut examples) = (0, Vec::new());
+    let waits_for_gang = group.demand.rules.gang && except.is_none();
+    let mut admitting = Vec::new();
     for node in world.order().iter().copied().filter(|node| Some(*node) != except) {
         let mut broken = rules.all.iter().enumerate().filter(|(_, rule)| !rule.admits(state, node));
         let Some((first, rule)) = broken.next() else {
-            admitting += 1;
-            examples.extend((examples.len() < EXAMPLES).then(|| world.name(node).clone()));
+            admitting.extend(waits_for_gang.then_some(node));
             continue;
         };
         let nearness = (broken.count(), rule.distance(state, node));
@@ -45,12 +45,11 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
         let ExcludedNodes { nodes, examples, nearest, .. } = tally?;
         Some(Exclusion { rule: rule.name(world), nodes, examples, fix: rules.remedy(nearest) })
     });
-    let waits_for_gang = group.demand.rules.gang && except.is_none() && admitting > 0;
-    waits_for_gang
-        .then(|| super::gang::exclusion(state, group, admitting, examples))
-        .into_iter()
-        .chain(excluding)
-        .collect()
+    let mut reasons = excluding.collect();
+    if waits_for_gang {
+        super::gang::explain(state, group, admitting, &mut reasons);
+    }
+    reasons
 }
 
 fn all<'a>(group: &'a Group, tie: Option<&'a Tie>) -> Vec<&'a dyn Hard> {

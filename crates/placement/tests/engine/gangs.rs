@@ -48,7 +48,7 @@ fn a_gang_without_room_for_all_leaves_the_room_to_others() {
     fleet.add_service("web", [cores(0, 2)]);
     let reason = fleet.solve().unplaced[0].reasons[0].clone();
     assert_eq!((reason.rule.as_str(), reason.nodes), ("gang of 4", 3));
-    assert_eq!(reason.fix, "make room for all 4 at once, or drop gang");
+    assert_eq!(reason.fix, "make room for 4, where there is room for 3, or drop gang");
     assert_eq!(fleet.engine().explain_service(&name("sim"))[0].excluded, [reason]);
     fleet.add_host(host("more", &[]));
     assert_eq!(nodes_of(&solved(&fleet), "sim").len(), 4);
@@ -60,7 +60,10 @@ fn a_gang_goes_to_the_rack_that_has_room_for_all() {
     fleet.add_service("sim", [gang(3, 3, Some("rack"))]);
     assert_eq!(nodes_of(&solved(&fleet), "sim"), ["n3", "n4", "n5"]);
     fleet.add_service("sim", [gang(4, 3, Some("rack"))]);
-    assert_eq!(fleet.solve().unplaced[0].reasons[0].fix, "make room for all 4 at once in one rack, or drop gang");
+    assert_eq!(
+        fleet.solve().unplaced[0].reasons[0].fix,
+        "make room for 4 in one rack, where there is room for 3, or drop gang"
+    );
 }
 
 #[test]
@@ -81,6 +84,12 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
     fleet.add_service("sim", [gang(4, 2, None)]);
     let mut fleet = solved(&fleet);
     fleet.host("n0").acceptance = Acceptance::Lost;
+    assert!(
+        fleet.solve().unplaced[0]
+            .reasons
+            .iter()
+            .all(|reason| reason.fix.ends_with("2 replicas that need room at once"))
+    );
     fleet.add_host(host("small", &[])).host("small").cpu = Cpu::from_millis(2_000);
     let solution = fleet.solve();
     assert!(solution.changes.iter().all(|change| matches!(change.kind, ChangeKind::Remove { .. })), "{solution:?}");

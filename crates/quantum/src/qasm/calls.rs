@@ -5,7 +5,6 @@
 //! ```
 
 use std::rc::Rc;
-use std::slice::from_ref;
 
 use super::QasmError;
 use super::declarations::Declaration;
@@ -177,7 +176,12 @@ impl Lowering<'_> {
             let (wanted, given) = (subroutine.parameters.len(), arguments.len());
             return Err(name.error(format!("`{}` takes {wanted} argument(s), but gets {given}", name.text)));
         }
-        let mut inner = Scope { depth: scope.depth + 1, repeats: scope.repeats, ..Scope::default() };
+        let mut inner = Scope {
+            depth: scope.depth + 1,
+            repeats: scope.repeats,
+            is_unrolled: scope.is_unrolled,
+            ..Scope::default()
+        };
         if inner.depth > super::statement::MAX_DEPTH {
             return Err(name
                 .error("the calls are nested too deeply")
@@ -211,12 +215,9 @@ impl Lowering<'_> {
         let size = parameter.size.as_ref().map(|size| self.rewrite(size, scope)).transpose()?;
         match (&*parameter.kind.text, argument) {
             ("qubit", _) => {
-                let alias = self.bind(&parameter.name, scope);
-                let size = size.unwrap_or_else(|| vec![at.with("1")]);
-                // The slice from the last declared qubit to the last given one has one qubit only if the widths agree.
-                let template = format!("let § = §; {WIDTH_CHECK}(§[(§) - 1:-1]);");
-                let alias = Token { at: at.at.clone(), ..alias };
-                self.write(at.quote(&template, &[from_ref(&alias), argument, from_ref(&alias), &size]));
+                let alias = self.alias(&parameter.name, argument, scope);
+                let check = self.width_check(&alias, &size.unwrap_or_else(|| vec![at.with("1")]))?;
+                self.write(at.quote(&format!("{WIDTH_CHECK}(§);"), &[&check]));
                 Ok(())
             }
             ("array", [array]) => {

@@ -1,11 +1,11 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::QasmError;
 use super::lexer::{Token, find, group, items};
 use super::lower::{Lowering, Scope};
 use super::statement::Statement;
 use super::text::BitRegister;
+use super::{QasmError, QasmFile};
 
 const MODIFIERS: [&str; 5] = ["const", "input", "output", "readonly", "mutable"];
 const TYPES: [&str; 14] = [
@@ -18,10 +18,16 @@ const TYPES: [&str; 14] = [
 pub(super) enum Symbol {
     /// A `bool`, or a single `bit`.
     Flag,
+    /// A register of qubits, with its width.
+    Qubits(Vec<Token>),
     /// A register of bits, with its width.
     Bits(Vec<Token>),
     /// An `angle` that is kept as a register of bits, with its width.
     Angle(Vec<Token>),
+    /// Any other `angle`.
+    PlainAngle,
+    /// An integer with a width, with its type.
+    Integer(Vec<Token>),
     /// An array, with the size of each dimension.
     Array(Vec<Vec<Token>>),
     Other,
@@ -65,11 +71,16 @@ impl Declaration {
         self.modifier.as_ref().is_some_and(|own| own.is(modifier))
     }
 
-    fn tokens(&self) -> Vec<Token> {
+    /// Returns the type with its size.
+    fn type_name(&self) -> Vec<Token> {
         let size = self.size.as_ref().map(|size| self.kind.quote("[§]", &[size])).unwrap_or_default();
+        [self.kind.clone()].into_iter().chain(size).collect()
+    }
+
+    fn tokens(&self) -> Vec<Token> {
         let value = self.value.as_ref().map(|value| self.kind.quote("= §", &[value])).unwrap_or_default();
-        let (kind, name) = (std::slice::from_ref(&self.kind), std::slice::from_ref(&self.name));
-        self.kind.quote("§ §§ § §", &[self.modifier.as_slice(), kind, &size, name, &value])
+        self.kind
+            .quote("§ § § §", &[self.modifier.as_slice(), &self.type_name(), std::slice::from_ref(&self.name), &value])
     }
 
     fn symbol(&self) -> Symbol {
@@ -77,6 +88,9 @@ impl Declaration {
             ("bool", _) | ("bit", None) => Symbol::Flag,
             ("bit", Some(width)) => Symbol::Bits(width.clone()),
             ("array", Some(shape)) => Symbol::Array(items(shape).into_iter().skip(1).map(<[Token]>::to_vec).collect()),
+            ("qubit", Some(width)) => Symbol::Qubits(width.clone()),
+            ("angle", _) => Symbol::PlainAngle,
+            ("int" | "uint", Some(_)) => Symbol::Integer(self.type_name()),
             _ => Symbol::Other,
         }
     }
@@ -108,6 +122,10 @@ impl Lowering<'_> {
         let keeps = |value: &[Token]| scope.depth == 0 && matches!(value, [only] if only.text.starts_with('"'));
         if let Some(value) = declaration.value.as_ref().filter(|value| !keeps(value)) {
             declaration.value = Some(self.rewrite(value, scope)?);
+        }
+        if let Some(operands) = declaration.value.as_ref().filter(|_| scope.depth > 0 && declaration.kind.is("let")) {
+            self.alias(&declaration.name, operands, scope);
+            return Ok(());
         }
         if scope.depth > 0 {
             return self.declare_local(declaration, scope);
@@ -141,7 +159,7 @@ impl Lowering<'_> {
         if !declaration.kind.is("bit") {
             declaration.value = declaration.value.map(|value| self.without_calls(value, scope)).transpose()?;
             if declaration.has("const") && !is_local {
-                self.constants.extend(name.quote("§;", &[&declaration.tokens()]));
+                self.record_constant(&declaration)?;
             }
             self.write_statement(declaration.tokens());
             return Ok(());
@@ -163,19 +181,53 @@ impl Lowering<'_> {
         }
     }
 
+    /// Records a global constant for the widths of registers, and for gates.
+    fn record_constant(&mut self, declaration: &Declaration) -> Result<(), QasmError> {
+        /// The longest value. Constants that each use the one before twice would double it every time.
+        const LONGEST: usize = 1_000;
+        let name = &declaration.name;
+        self.constants.extend(name.quote("§;", &[&declaration.tokens()]));
+        if let Some(value) = declaration.value.as_ref().filter(|value| value.len() <= LONGEST)
+            && declaration.kind.is_any(&["int", "uint", "float", "angle", "bool"])
+        {
+            let value = self.with_values(&name.quote("§(§)", &[&declaration.type_name(), value]), &BTreeSet::new())?;
+            self.values.extend((value.len() <= LONGEST).then(|| (Rc::clone(&name.text), value)));
+        }
+        Ok(())
+    }
+
     /// Turns an `input` into a constant with the given value.
     fn fill_in_input(&mut self, declaration: &mut Declaration) -> Result<(), QasmError> {
         let name = &declaration.name;
-        let missing = || name.error(format!("the input `{}` has no value", name.text));
-        let value = self.file.inputs.get(&*name.text);
-        let value = value.ok_or_else(|| missing().hint(format!("give it one: --input {}=0.5", name.text)))?;
-        if !declaration.kind.is_any(&["float", "angle"]) && value.fract() != 0.0 {
+        let value =
+            self.file.inputs.get(&*name.text).ok_or_else(|| name.error("an `input` must be at the top level"))?;
+        let is_real = declaration.kind.is_any(&["float", "angle"]);
+        if !is_real && value.fract() != 0.0 {
             return Err(name.error(format!("the input `{}` takes a whole number, not {value}", name.text)));
         }
-        self.inputs.insert(Rc::clone(&name.text));
-        let is_real = declaration.kind.is_any(&["float", "angle"]);
         declaration.value = Some(name.quote(&if is_real { format!("{value:?}") } else { format!("{value}") }, &[]));
         declaration.modifier = (!declaration.kind.is("bit")).then(|| name.with("const"));
         Ok(())
     }
+}
+
+/// Checks that the given values are exactly those of the program's inputs.
+pub(super) fn check_inputs(statements: &[Statement], file: &QasmFile) -> Result<(), QasmError> {
+    let input = |statement: &Statement| match statement {
+        Statement::Simple(tokens) if tokens[0].is("input") => Declaration::parse(tokens),
+        _ => None,
+    };
+    let inputs: Vec<Declaration> = statements.iter().filter_map(input).collect();
+    if let Some(array) = inputs.iter().find(|input| input.kind.is("array")) {
+        return Err(array.name.error("an array cannot be an input").hint("declare an input for each element"));
+    }
+    let mut missing = inputs.iter().filter(|input| !file.inputs.contains_key(&*input.name.text)).peekable();
+    let first = missing.peek().map(|input| &input.name);
+    let options: String = missing.take(20).map(|input| format!(" --input {}=…", input.name.text)).collect();
+    let error = match (file.inputs.keys().find(|given| inputs.iter().all(|input| !input.name.is(given))), first) {
+        (Some(unknown), _) => QasmError::new(file.path.display(), format!("the circuit has no input `{unknown}`")),
+        (None, Some(name)) => name.error(format!("the input `{}` has no value", name.text)),
+        (None, None) => return Ok(()),
+    };
+    Err(if options.is_empty() { error } else { error.hint(format!("add{options}")) })
 }

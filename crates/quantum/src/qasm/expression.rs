@@ -18,7 +18,9 @@ impl Lowering<'_> {
             Some(name) if !is_gate_name(tokens, at) => token.with(name.clone()),
             _ => token.clone(),
         };
-        let tokens = with_plain_inverse(tokens.iter().enumerate().map(rename).collect());
+        let tokens = self.without_aliases(tokens.iter().enumerate().map(rename).collect())?;
+        let tokens = self.with_widths(with_plain_inverse(tokens));
+        self.check_angles(&tokens)?;
         let is_assignment = find(&tokens, "=").is_some();
         let mut result = Vec::with_capacity(tokens.len());
         let mut at = 0;
@@ -92,7 +94,7 @@ impl Lowering<'_> {
 }
 
 /// True if the name at `at` is that of a gate which a statement applies, so that a variable of this name does not hide it.
-fn is_gate_name(tokens: &[Token], at: usize) -> bool {
+pub(super) fn is_gate_name(tokens: &[Token], at: usize) -> bool {
     (at == 0 || tokens[at - 1].is("@")) && tokens.get(at + 1).is_some_and(|next| next.is_name() || next.is("("))
 }
 

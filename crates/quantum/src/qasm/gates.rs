@@ -32,9 +32,9 @@ pub(super) fn check_unitary(body: &[Statement]) -> Result<(), QasmError> {
     let mut fault = None;
     Statement::walk(body, &mut |tokens| {
         let irreversible = tokens.iter().find(|token| token.is_any(&["measure", "reset"])).map(|token| {
-            token
-                .error(format!("a gate must be unitary, and `{}` is not", token.text))
-                .hint("write a subroutine instead: def NAME(qubit q) { … }")
+            token.error(format!("a gate must be unitary, and `{}` is not", token.text)).hint(
+                "move it out of the gate, or write a `def`; if Qiskit wrote the file, transpile before you export",
+            )
         });
         fault = fault.take().or(irreversible).or_else(|| repeated_operand(tokens));
     });

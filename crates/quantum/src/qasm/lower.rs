@@ -1,22 +1,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use super::aliases::Alias;
 use super::calls::{Caller, Subroutine};
-use super::declarations::{Declaration, Symbol, measured_variables};
+use super::declarations::{Declaration, Symbol, check_inputs, measured_variables};
+use super::expression::is_gate_name;
 use super::lexer::{Token, find};
 use super::statement::{MAX_DEPTH, Statement, parse};
 use super::text::{BitRegister, Lowered};
-use super::{QasmError, QasmFile, gates, sources};
+use super::{QasmError, QasmFile, gates, sources, traps};
 
-/// The most tokens that inlining may lead to.
-const MAX_TOKENS: usize = 12_000_000;
+/// The most tokens that may be read and written together.
+const MAX_TOKENS: usize = 24_000_000;
 
 /// The most warnings that are kept.
 const MAX_WARNINGS: usize = 10;
 
 /// Reads a file, and rewrites it for `prism-q`.
 pub(crate) fn lower(file: &QasmFile) -> Result<Lowered, QasmError> {
-    let statements = parse(&sources::read(&file.path)?)?;
+    let mut tokens = sources::read(&file.path)?;
+    let mut warnings = Vec::new();
+    match traps::is_version_2(&tokens) {
+        true => tokens = traps::with_real_arithmetic(tokens),
+        false => warnings.extend(traps::likely_mistakes(&tokens).take(MAX_WARNINGS)),
+    }
+    let statements = parse(&tokens)?;
+    drop(tokens);
+    check_inputs(&statements, file)?;
     let mut lowering = Lowering {
         file,
         measured: measured_variables(&statements),
@@ -25,21 +35,20 @@ pub(crate) fn lower(file: &QasmFile) -> Result<Lowered, QasmError> {
         work: 0,
         serial: 0,
         symbols: BTreeMap::new(),
+        aliases: BTreeMap::new(),
+        physical: BTreeMap::new(),
         subroutines: BTreeMap::new(),
         externs: BTreeSet::new(),
-        inputs: BTreeSet::new(),
+        values: BTreeMap::new(),
         constants: Vec::new(),
         registers: Vec::new(),
-        warnings: Vec::new(),
+        warnings,
     };
     let has_version = matches!(statements.first(), Some(Statement::Simple(tokens)) if tokens[0].is("OPENQASM"));
     let (version, rest) = statements.split_at(usize::from(has_version));
     lowering.top_level(version)?;
     lowering.tokens.extend(gates::missing_definitions(rest));
     lowering.top_level(rest)?;
-    if let Some(unknown) = file.inputs.keys().find(|name| !lowering.inputs.contains(name.as_str())) {
-        return Err(QasmError::new(file.path.display(), format!("the circuit has no input `{unknown}`")));
-    }
     let Lowering { tokens, constants, registers, warnings, .. } = lowering;
     Ok(Lowered::new(&file.path, &tokens, &constants, registers, warnings))
 }
@@ -58,9 +67,13 @@ pub(super) struct Lowering<'a> {
     /// The number in the last name that was made.
     serial: u64,
     pub(super) symbols: BTreeMap<Rc<str>, Symbol>,
+    pub(super) aliases: BTreeMap<Rc<str>, Alias>,
+    /// The aliases in loops that stand for a physical qubit, like `$0`.
+    pub(super) physical: BTreeMap<Rc<str>, Vec<Token>>,
     pub(super) subroutines: BTreeMap<Rc<str>, Rc<Subroutine>>,
     pub(super) externs: BTreeSet<Rc<str>>,
-    pub(super) inputs: BTreeSet<Rc<str>>,
+    /// The value of each global constant, as an expression without other constants.
+    pub(super) values: BTreeMap<Rc<str>, Vec<Token>>,
     /// The declarations of global constants, which widths of registers may refer to.
     pub(super) constants: Vec<Token>,
     pub(super) registers: Vec<BitRegister>,
@@ -76,6 +89,8 @@ pub(super) struct Scope {
     pub(super) depth: usize,
     /// True if the statement may run more than once.
     pub(super) repeats: bool,
+    /// True within a `for`, whose body the library reads once for each pass.
+    pub(super) is_unrolled: bool,
     /// The call that the statement is inlined for.
     pub(super) caller: Option<Caller>,
 }
@@ -93,7 +108,7 @@ impl Lowering<'_> {
     pub(super) fn statement(&mut self, statement: &Statement, scope: &mut Scope) -> Result<(), QasmError> {
         let (Statement::Simple(tokens) | Statement::Block { head: tokens, .. }) = statement;
         self.work += tokens.len();
-        if self.work > 2 * MAX_TOKENS {
+        if self.work > MAX_TOKENS {
             return Err(tokens[0].error("the program is too long once its subroutines are inlined"));
         }
         if scope.depth > MAX_DEPTH {
@@ -142,27 +157,26 @@ impl Lowering<'_> {
             "def" => return self.define(head, body),
             "gate" => {
                 gates::check_unitary(body)?;
-                self.copy(&[Statement::Block { head: head.to_vec(), body: body.to_vec() }]);
-                return Ok(());
+                let mut own: BTreeSet<Rc<str>> = head.iter().skip(2).map(|token| Rc::clone(&token.text)).collect();
+                return self.copy_block(head, body, &mut own);
             }
             "for" => self.loop_head(head, &mut inner)?,
             _ => self.rewrite(head, scope)?,
         };
         if keyword.is_any(&["for", "while"]) {
             inner.repeats = true;
+            inner.is_unrolled |= keyword.is("for");
             inner.caller = inner.caller.map(Caller::in_loop);
         }
         if keyword.is("while") {
             self.refuse_calls(&head, "the condition of a `while`")?;
         }
         let head = self.without_calls(self.with_wide_comparison(head)?, scope)?;
-        // The library keeps the aliases of a pass of `for`, and then refuses those of the next. It drops those of a `box`.
-        let is_boxed = keyword.is("for");
-        self.write(keyword.quote(if is_boxed { "§ { box {" } else { "§ {" }, &[&head]));
+        self.write(keyword.quote("§ {", &[&head]));
         for statement in body {
             self.statement(statement, &mut inner)?;
         }
-        (0..=u8::from(is_boxed)).for_each(|_| self.close());
+        self.close();
         Ok(())
     }
 
@@ -175,18 +189,35 @@ impl Lowering<'_> {
         Ok(head[0].quote("§ § §", &[&start, &[variable], &values]))
     }
 
-    /// Writes statements of a gate, which can refer to no local variable and no subroutine.
-    fn copy(&mut self, statements: &[Statement]) {
-        for statement in statements {
+    /// Writes a gate or a block in it. `own` has the gate's own names.
+    fn copy_block(&mut self, head: &[Token], body: &[Statement], own: &mut BTreeSet<Rc<str>>) -> Result<(), QasmError> {
+        own.extend(head.windows(2).filter(|pair| pair[1].is("in")).map(|pair| Rc::clone(&pair[0].text)));
+        let head = if head[0].is("gate") { head.to_vec() } else { self.with_values(head, own)? };
+        self.write(head[0].quote("§ {", &[&head]));
+        for statement in body {
             match statement {
-                Statement::Simple(tokens) => self.write_statement(tokens.clone()),
-                Statement::Block { head, body } => {
-                    self.write(head[0].quote("§ {", &[head]));
-                    self.copy(body);
-                    self.close();
-                }
+                Statement::Simple(tokens) => self.write_statement(self.with_values(tokens, own)?),
+                Statement::Block { head, body } => self.copy_block(head, body, own)?,
             }
         }
+        self.close();
+        Ok(())
+    }
+
+    /// Replaces global constants by their values, except those that `own` hides. The library's gates see no constants.
+    pub(super) fn with_values(&self, tokens: &[Token], own: &BTreeSet<Rc<str>>) -> Result<Vec<Token>, QasmError> {
+        let mut result = Vec::new();
+        for (at, token) in tokens.iter().enumerate() {
+            match self.values.get(&token.text).filter(|_| !own.contains(&token.text) && !is_gate_name(tokens, at)) {
+                Some(value) => result
+                    .extend(token.quote(" §", &[value]).into_iter().map(|part| Token { at: token.at.clone(), ..part })),
+                None => result.push(token.clone()),
+            }
+            if self.work + result.len() > MAX_TOKENS {
+                return Err(token.error("the program is too long once its constants are filled in"));
+            }
+        }
+        Ok(result)
     }
 
     /// Returns the fault of a `measure A -> B` that names an undeclared register.

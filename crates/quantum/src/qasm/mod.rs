@@ -8,10 +8,14 @@
 //! | `statement.rs` | tokens as a tree of statements |
 //! | `lower.rs`, `declarations.rs` | scopes, declarations, inputs and checks |
 //! | `calls.rs` | subroutines, inlined at their calls |
+//! | `aliases.rs` | aliases and parameters in `for` loops |
 //! | `expression.rs` | operators, literals and conditions that the library lacks or misreads |
+//! | `widths.rs` | bit operations and angles, which the library computes without their widths |
+//! | `traps.rs` | the arithmetic of OpenQASM 2, and warnings about that of version 3 |
 //! | `gates.rs` | missing gates of `qelib1.inc`, and gates that are not unitary |
 //! | `text.rs` | the resulting text, and the library's errors with their places in the files |
 
+mod aliases;
 mod calls;
 mod declarations;
 mod expression;
@@ -21,6 +25,8 @@ mod lower;
 mod sources;
 mod statement;
 mod text;
+mod traps;
+mod widths;
 
 use std::collections::BTreeMap;
 use std::fmt;

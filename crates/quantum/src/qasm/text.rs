@@ -5,6 +5,7 @@ use prism_q::circuit::openqasm::parse_dynamic;
 use prism_q::{DynamicProgram, PrismError};
 
 use super::QasmError;
+use super::aliases::BEYOND;
 use super::lexer::{Position, Token, spell};
 use crate::Register;
 
@@ -13,6 +14,15 @@ pub(super) const LOCAL: &str = "__local";
 
 /// The name of the subroutine that checks the width of an argument.
 pub(super) const WIDTH_CHECK: &str = "width__local";
+
+/// Parts of the messages about common mistakes, each with its hint.
+const HINTS: [(&str, &str); 5] = [
+    ("is already an alias", "an alias in a `for` cannot be joined with `++`"),
+    ("`^` takes", "a power is written `**`"),
+    ("expected `;`", "a comma may be missing here, or a `;` at the end of the line before"),
+    ("invalid qubit index", "indexes begin at 0, and a range like [0:3] includes its end"),
+    ("not a known gate", "the standard gates are written in lower case; others need a definition by `gate`"),
+];
 
 /// A declaration of bits.
 #[derive(Debug)]
@@ -118,13 +128,20 @@ impl Lowered {
                 (*line, format!("`{construct}` is not a known gate or statement"))
             }
             PrismError::UnsupportedConstruct { line, construct } => (*line, format!("not supported: {construct}")),
+            PrismError::InvalidQubit { index, .. } | PrismError::InvalidClassicalBit { index, .. }
+                if *index >= BEYOND / 2 =>
+            {
+                (
+                    self.first_line_with(error),
+                    "an index or an argument does not fit the width of an alias or a parameter".into(),
+                )
+            }
             other => (self.first_line_with(other), without_line(&other.to_string())),
         };
         let message = with_own_names(&message);
-        match self.origins.get(line.wrapping_sub(1)) {
-            Some(origin) => QasmError::new(origin, message),
-            None => self.error(message),
-        }
+        let hint = HINTS.iter().find(|(part, _)| message.contains(part)).map(|(_, hint)| (*hint).to_owned());
+        let place = self.origins.get(line.wrapping_sub(1)).map_or_else(|| self.file.clone(), Position::to_string);
+        QasmError { place, message, hint }
     }
 
     /// Finds the line of an error that names none, by bisection: the first one up to which the text has that error.
@@ -140,7 +157,7 @@ impl Lowered {
 }
 
 fn is_wrong_width(message: &str) -> bool {
-    message.contains(WIDTH_CHECK) || (message.contains(LOCAL) && message.contains("- 1:-1]"))
+    message.contains(WIDTH_CHECK) || message.contains("- 1:-1]")
 }
 
 /// Removes from the names in a message what made them unique.

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use icefield_quantum::{Gang, Outcome, Replica, RunKey, RunState, Settings, Task, simulate};
+use icefield_quantum::{Gang, Outcome, Replica, RunKey, RunState, Settings, Stage, Task, simulate};
 use tokio::runtime::Runtime;
 
 use super::program;
@@ -181,5 +181,5 @@ fn a_run_ends_at_its_time_limit() {
     let run = Run::start(&Task::new(program(&circuit(300, "")), settings).unwrap(), &["a"]);
     let reason = run.wait_for(|state| if let RunState::Failed(reason) = state { Some(reason) } else { None });
     assert_eq!(reason, "the simulation has not ended within 0.05 s");
-    assert!(Replica::has_ended(&run.folder_of(0)));
+    assert_eq!(Stage::of(&run.folder_of(0)), Stage::Failed);
 }

@@ -212,7 +212,7 @@ fn teleportation_arrives() {
     assert_eq!(outcome(&code.replace("output ", ""), Settings::default()).registers, ["c", "b", "a"]);
 }
 
-const WORDS: [&str; 48] = [
+const WORDS: [&str; 50] = [
     "qubit",
     "bit",
     "int",
@@ -260,6 +260,8 @@ const WORDS: [&str; 48] = [
     "$",
     "§",
     "pragma \n",
+    "<<",
+    "const",
     "/*",
 ];
 
@@ -268,5 +270,84 @@ proptest! {
     fn no_text_makes_the_reader_panic(words in prop::collection::vec(prop::sample::select(&WORDS[..]), 0..14)) {
         let source = format!("qubit[2] q; bit[2] c; def f(qubit a) -> bit {{ return measure a; }} {};", words.join(" "));
         let _ = read_with(&source, &[], QasmFile::default());
+    }
+}
+
+#[test]
+fn bit_operations_keep_the_width_of_their_operand() {
+    let conditions = [
+        "~c == \"0111\"",
+        "(~c) >> 1 == 3",
+        "(c << 1) >> 1 == 0",
+        "c >> 1 << 2 == 0",
+        "~(c | 1) == 6",
+        "~~c == 8",
+        "~c << 2 == 12",
+        "~one == 14 && one << 3 + 1 == 0",
+        "five << 1 < 0",
+        "~\"01\" == 2",
+        "uint[2](one) << 2 == 0",
+        "1 + one << 2 == 8 && 1 << one << 2 == 8",
+        "one < 2 && 1 << 4 == 16",
+    ];
+    for condition in conditions {
+        let source = format!(
+            "qubit[4] q; bit[4] c; uint[4] one = 1; int[4] five = 5; x q[3]; c = measure q; if ({condition}) x q[0]; c = measure q;"
+        );
+        assert_eq!(certain(&source), "1001", "{condition}");
+    }
+    assert_eq!(
+        refusal("qubit q; angle[4] a = pi; if (a + a < a) x q;"),
+        "main.qasm:1: a computed angle cannot be compared"
+    );
+}
+
+#[test]
+fn gates_see_global_constants() {
+    let source = "const int n = 1; const float t = pi * n; const float a = 0; qubit[2] q;
+        gate turn(a) r { for int i in [1:n] { rx(t) r; t r; } ry(a) r; }
+        turn(0) q[0]; turn(pi) q[1];";
+    assert_eq!(certain(source), "01");
+}
+
+#[test]
+fn each_version_has_its_own_arithmetic() {
+    assert_eq!(certain("OPENQASM 2.0; qreg q[3]; rx(1/2*2*pi) q[0]; rx(2^3*pi/8) q[1]; rx(ln(exp(pi))) q[2];"), "111");
+    let program = program("qubit q;\nrx(1/2*pi) q; rx(1/2.0) q; rx(pi*1/2) q;\nfor int i in [2:0] { x q; }");
+    let warnings: Vec<&str> = program.warnings.iter().map(|warning| warning.message.as_str()).collect();
+    assert_eq!(
+        warnings,
+        ["1 / 2 is 0 in OpenQASM 3; write 1.0 / 2 for a fraction", "[2:0] is empty; write [2:-1:0] to count down"]
+    );
+}
+
+#[test]
+fn aliases_and_parameters_in_a_loop_mean_what_they_mean_outside_of_one() {
+    let subroutines = "qubit[8] q; bit[8] c;
+        def one(qubit a) { x a; }
+        def second(qubit[2] a) { one(a[1]); }
+        def inner(qubit[4] a) { second(a[1:2]); cx a[-2], a[0]; }
+        def read(qubit[2] a) -> bit[2] { return measure a; }";
+    let bodies = [
+        "one(q[i]); one(q[-1 - i]);",
+        "second(q[2 * i:2 * i + 1]);",
+        "inner(q[i:2:7]);",
+        "inner(q[-1 - i:-1:4 - i]);",
+        "second(q[{7, i}]);",
+        "let all = q; let part = all[i + 1:i + 4]; x part[{0, 3}]; cx part[0:1], part[2:3];",
+        "int k = i; let a = q[k]; k = 5; x a;",
+        "x q[i + 2]; let low = c[2 * i:2 * i + 1]; low = read(q[2:3]); reset q;",
+        "x q[i]; let b = c[i]; b = measure q[i]; if (b) x q[i + 4];",
+    ];
+    for body in bodies {
+        let end = if body.contains("low") { "" } else { "c = measure q;" };
+        let unrolled = certain(&format!("{subroutines} box {{ int i = 0; {body} }} box {{ int i = 1; {body} }} {end}"));
+        assert!(unrolled.contains('1'), "{body}");
+        assert_eq!(certain(&format!("{subroutines} for int i in [0:1] {{ {body} }} {end}")), unrolled, "{body}");
+    }
+    assert_eq!(certain("def one(qubit a) { x a; } for int i in [0:2] { one($1); }"), "10");
+    for body in ["second(q[i:i + 2]);", "let a = q[i:i + 1]; x a[2];", "let a = q[{i, 5}]; x a[-3];"] {
+        let error = refusal(&format!("{subroutines} for int i in [0:1] {{ {body} }}"));
+        assert!(error.ends_with("does not fit the width of an alias or a parameter"), "{body}: {error}");
     }
 }

@@ -64,6 +64,7 @@ impl RebalanceEvent {
                 let reason = match cause {
                     ReleaseCause::Expired => "the expected load has not come",
                     ReleaseCause::Needed => "a running replica needs a node",
+                    ReleaseCause::Stopped => "the rebalancing was stopped",
                 };
                 format!("{} given up: {reason}", count((*released).into(), "reservation"))
             }

@@ -20,7 +20,7 @@ const READING: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120)
 #[derive(Debug, Args)]
 pub(super) struct CircuitArgs {
     /// The circuit, in OpenQASM 2 or 3
-    file: PathBuf,
+    pub(super) file: PathBuf,
     /// The value of an `input` of the circuit
     #[arg(long, value_name = "NAME=VALUE", value_parser = input)]
     input: Vec<(String, f64)>,

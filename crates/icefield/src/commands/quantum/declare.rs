@@ -1,6 +1,7 @@
 //! A run as a declaration: one service, its task as a package, and its key as a secret.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use icefield_api::operations::GetCaller;
 use icefield_api::{ApplyRequest, Declaration, SecretRequest};
@@ -8,7 +9,7 @@ use icefield_client::Client;
 use icefield_quantum::{Gang, RunKey, Task};
 use icefield_spec::{
     Affinity, Allow, Bytes, ConfigFile, Cpu, DeclarationName, FileContent, FileMode, Millis, Name, Package, Port,
-    RepositoryName, Rules, Run, Service, ServiceName, Spec, Spread, Unit,
+    Prefer, RepositoryName, Rules, Run, Service, ServiceName, Spec, Spread, Unit,
 };
 
 use super::circuit::random;
@@ -19,6 +20,9 @@ use crate::wanted::in_force;
 /// The variable with the number of replicas.
 pub(super) const REPLICAS: &str = "QUANTUM_REPLICAS";
 
+/// The variable with the run's time limit in seconds, for commands that follow it.
+pub(super) const TIMEOUT: &str = "QUANTUM_TIMEOUT";
+
 /// The file of a replica with the run's key.
 pub(super) const KEY: &str = "key.pem";
 
@@ -28,8 +32,17 @@ pub(super) struct Shape {
     pub(super) replicas: u32,
     /// The memory of each.
     pub(super) memory: Bytes,
-    /// The label whose value their nodes share.
-    pub(super) within: Option<String>,
+    pub(super) nearness: Nearness,
+}
+
+/// The rule that keeps the replicas of a run near each other.
+#[derive(Debug, Clone)]
+pub(super) enum Nearness {
+    Anywhere,
+    /// Their nodes must share the value of this label.
+    Within(String),
+    /// They prefer this label and value, and go elsewhere if a lost node leaves no room there.
+    Preferably(String, String),
 }
 
 /// A run whose shape is yet to be chosen.
@@ -43,10 +56,10 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Names a run, and packs its task.
+    /// Names a run after its file, and packs its task.
     pub(super) async fn new(
         client: &Client,
-        task: &Task,
+        (task, file): (&Task, &Path),
         namespace: Option<Name>,
         cpu: Cpu,
     ) -> Result<Self, CommandError> {
@@ -59,12 +72,13 @@ impl Draft {
                 _ => return Err(CommandError::new("you have several namespaces").hint("choose one with --namespace")),
             },
         };
-        let short = Name::new(&format!("run-{:08x}", random())).map_err(invalid)?;
+        let short = Name::new(&format!("{}-{:08x}", stem(file), random())).map_err(invalid)?;
         let name = ServiceName::new(Some(&namespace), &short);
         let package = Package::Folder { path: ".".into(), exclude: Vec::new() };
-        let unit = Unit { drain: Millis::new(0), ..Unit::new(Run::Quantum { package }, cpu, Bytes::default()) };
-        // A replica that moves takes the run back to its last checkpoint.
-        let rules = Rules { move_cost: Some(Rules::MAX_MOVE_COST), ..Rules::default() };
+        let env = BTreeMap::from([(TIMEOUT.to_owned(), task.settings().timeout.as_secs().to_string())]);
+        let unit = Unit { env, drain: Millis::new(0), ..Unit::new(Run::Quantum { package }, cpu, Bytes::default()) };
+        // A replica that moves takes the run back to its last checkpoint. No running replica is moved to make room for a gang.
+        let rules = Rules { gang: true, move_cost: Some(Rules::MAX_MOVE_COST), ..Rules::default() };
         let mut spec = Spec::empty(in_force(client).await?.cluster);
         spec.services
             .insert(name.clone(), Service { namespace: Some(namespace.clone()), rules, ..Service::new(1, unit) });
@@ -87,16 +101,20 @@ impl Draft {
             if shape.replicas == 1 {
                 continue;
             }
-            let variables = Gang::ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            service.unit.env = variables.into_iter().chain([(REPLICAS.into(), shape.replicas.to_string())]).collect();
+            service.unit.env.extend(Gang::ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            service.unit.env.insert(REPLICAS.into(), shape.replicas.to_string());
             service.unit.ports = BTreeMap::from([(port.clone(), Port::Dynamic)]);
             service.unit.uses = vec![ServiceName::new(None, &self.short).into()];
             service.allow = vec![Allow::everything(self.name.clone())];
-            service.rules.gang = true;
-            // Only replicas on different nodes keep each other's checkpoints.
-            service.rules.spread = vec![Spread::over(Affinity::same_node())];
-            let near = |label: &String| Affinity { service: self.name.clone(), label: label.clone() };
-            service.rules.keep_with = shape.within.iter().map(near).collect();
+            // Only replicas on different nodes keep each other's checkpoints. Nearness weighs more.
+            service.rules.spread = vec![Spread { weight: Some(5), ..Spread::over(Affinity::same_node()) }];
+            match shape.nearness.clone() {
+                Nearness::Anywhere => {}
+                Nearness::Within(label) => {
+                    service.rules.keep_with = vec![Affinity { service: self.name.clone(), label }]
+                }
+                Nearness::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
+            }
         }
         let declaration = Some(Declaration::new(self.declaration.clone()));
         Ok(ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) })
@@ -126,6 +144,13 @@ impl Draft {
         client.apply(&request).await?;
         Ok(())
     }
+}
+
+/// Returns the letters and digits at the start of a file's name.
+fn stem(file: &Path) -> String {
+    let name = file.file_stem().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let stem: String = name.chars().take_while(char::is_ascii_alphanumeric).take(20).collect();
+    if stem.starts_with(|first: char| first.is_ascii_lowercase()) { stem } else { "run".into() }
 }
 
 /// True if `name` is a run that `icefield quantum run` has declared.

@@ -1,15 +1,16 @@
 //! The choice of a run's replicas. The nodes' free memory rules out most shapes, and the servers' plan decides about the rest.
 
-use icefield_api::{NodeState, NodeStatus, UnplacedReason};
+use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
 use icefield_client::Client;
 use icefield_quantum::{ControlFlow, Method, Task};
 use icefield_spec::{Bytes, Name};
 
-use super::declare::{Draft, Shape};
+use super::declare::{Draft, Nearness, Shape, is_run};
 use crate::command_error::CommandError;
 use crate::connect;
 use crate::render::count;
 use crate::render::quantum::memory;
+use crate::wanted::in_force;
 
 /// The labels that make nodes near each other, the nearest first.
 const NEARNESS: [&str; 2] = ["rack", "zone"];
@@ -21,6 +22,8 @@ struct Fitting<'a> {
     nodes: Vec<NodeStatus>,
     /// The labels to try in turn; `None` stands for any nodes.
     labels: Vec<Option<String>>,
+    /// True if the user demands the label.
+    is_demanded: bool,
     /// The rules that have refused the first shape that was planned.
     obstacles: Vec<UnplacedReason>,
 }
@@ -47,7 +50,7 @@ pub(super) async fn choose(
         };
         return Err(CommandError::new(reason));
     }
-    let mut nodes = client.status(None, connect::NO_WAIT).await?.nodes;
+    let Status { mut nodes, reservations, .. } = client.status(None, connect::NO_WAIT).await?;
     nodes.retain(|node| node.state == NodeState::Ready);
     let labels = match within {
         Some(label) => vec![Some(label.to_owned())],
@@ -56,11 +59,22 @@ pub(super) async fn choose(
             known.map(|label| Some(label.to_owned())).chain([None]).collect()
         }
     };
-    let mut fitting = Fitting { client, draft, task, nodes, labels, obstacles: Vec::new() };
+    let mut fitting =
+        Fitting { client, draft, task, nodes, labels, is_demanded: within.is_some(), obstacles: Vec::new() };
     let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
     match fitting.first(qubits, counts).await? {
         Some(found) => Ok(found),
-        None => Err(fitting.refusal(replicas).await?),
+        None => {
+            let (mut error, spec) = (fitting.refusal(replicas).await?, in_force(client).await?);
+            if spec.services.keys().any(|name| is_run(&spec, name)) {
+                error = error
+                    .hint("other runs keep their room until their results are fetched; see `icefield quantum list`");
+            }
+            if !reservations.is_empty() {
+                error = error.hint("some room is reserved for expected load; see `icefield status`");
+            }
+            Err(error)
+        }
     }
 }
 
@@ -83,23 +97,43 @@ impl Fitting<'_> {
             let labels = if replicas == 1 { vec![None] } else { self.labels.clone() };
             let last = labels.len() - 1;
             for (at, within) in labels.into_iter().enumerate() {
-                let shape = Shape { replicas, memory: Bytes::new(bytes), within };
-                let mut plan = self.client.plan(&self.draft.request(&shape)?).await?;
-                if let Some(unplaced) = plan.unplaced.into_iter().find(|replica| replica.service == self.draft.name) {
-                    if self.obstacles.is_empty() && at == last {
-                        self.obstacles = unplaced.reasons;
+                let shape = Shape {
+                    replicas,
+                    memory: Bytes::new(bytes),
+                    nearness: within.clone().map_or(Nearness::Anywhere, Nearness::Within),
+                };
+                let nodes = match self.plan(&shape).await? {
+                    Ok(nodes) => nodes,
+                    Err(reasons) => {
+                        if self.obstacles.is_empty() && at == last {
+                            self.obstacles = reasons;
+                        }
+                        continue;
                     }
-                    continue;
-                }
-                let nodes: Vec<Name> =
-                    plan.placement.remove(&self.draft.name).unwrap_or_default().into_values().collect();
+                };
+                let Some(label) = within.filter(|_| !self.is_demanded) else { return Ok(Some((shape, nodes))) };
                 // On a single node, no checkpoint would outlive it.
-                if at == last || nodes.iter().any(|node| *node != nodes[0]) {
+                let first = self
+                    .nodes
+                    .iter()
+                    .find(|own| nodes.first() == Some(&own.name) && nodes.iter().any(|node| *node != own.name));
+                let Some(value) = first.and_then(|node| node.labels.get(&label)).cloned() else { continue };
+                let shape = Shape { nearness: Nearness::Preferably(label, value), ..shape };
+                if let Ok(nodes) = self.plan(&shape).await? {
                     return Ok(Some((shape, nodes)));
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Asks the servers for the node of each replica of a shape, or for the reasons why there is none.
+    async fn plan(&self, shape: &Shape) -> Result<Result<Vec<Name>, Vec<UnplacedReason>>, CommandError> {
+        let mut plan = self.client.plan(&self.draft.request(shape)?).await?;
+        Ok(match plan.unplaced.into_iter().find(|replica| replica.service == self.draft.name) {
+            Some(unplaced) => Err(unplaced.reasons),
+            None => Ok(plan.placement.remove(&self.draft.name).unwrap_or_default().into_values().collect()),
+        })
     }
 
     /// Explains that the circuit does not fit, and finds the most qubits that would.

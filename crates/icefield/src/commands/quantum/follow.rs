@@ -8,13 +8,15 @@ use console::Term;
 use futures_util::StreamExt as _;
 use icefield_api::{ReplicaState, ServiceStatus, SessionRequest};
 use icefield_client::{Client, ClientError};
-use icefield_quantum::RunState;
+use icefield_quantum::{RunState, Stage};
 use icefield_spec::{ReplicaIndex, ServiceName};
 
+use super::declare::{REPLICAS, TIMEOUT};
 use crate::command_error::CommandError;
 use crate::output;
 use crate::render::{self, LiveText};
 use crate::status_follower::StatusFollower;
+use crate::wanted::in_force;
 
 /// The longest line with a state.
 const MAX_LINE: usize = 128 << 20;
@@ -25,10 +27,18 @@ const MAX_RESTARTS: u32 = 3;
 /// The time between two lines of progress where they cannot be overwritten.
 const PLAIN_PAUSE: Duration = Duration::from_secs(5);
 
-/// The things that are known about a run, and their display.
+/// The time without news from which the progress says so.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// The time beyond a run's limit after which its follower gives it up. The first replica ends a run in time, unless it is frozen or
+/// has no node.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// The known facts about a run, and their display.
 struct Display {
     live: LiveText,
     state: RunState,
+    changed: Instant,
     /// The reason why a replica is not running.
     waiting: Option<String>,
     is_first_running: bool,
@@ -37,7 +47,10 @@ struct Display {
 
 impl Display {
     fn refresh(&mut self) -> Result<(), CommandError> {
-        let line = render::quantum::progress(&self.state, self.waiting.as_deref());
+        let silent = self.changed.elapsed().as_secs() / SILENCE.as_secs() * SILENCE.as_secs();
+        let waiting =
+            self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no step has ended for {silent} s")));
+        let line = render::quantum::progress(&self.state, waiting.as_deref());
         if self.live.is_live() {
             return self.live.show(&line);
         }
@@ -54,13 +67,20 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
     let display = RefCell::new(Display {
         live: LiveText::new(Term::stderr()),
         state: RunState::Connecting,
+        changed: Instant::now(),
         waiting: None,
         is_first_running: false,
         printed: (Instant::now(), String::new()),
     });
+    let spec = in_force(client).await?;
+    let setting = |name: &str| spec.services.get(run)?.unit.env.get(name)?.parse::<u32>().ok();
+    let (size, timeout) = (setting(REPLICAS).unwrap_or(1), setting(TIMEOUT).unwrap_or(u32::MAX));
     let end = tokio::select! {
+        () = tokio::time::sleep(Duration::from_secs(timeout.into()) + GRACE) => {
+            Ok(RunState::Failed(format!("the simulation has not ended within {timeout} s")))
+        }
         end = states(client, run, &display) => end,
-        end = replicas(client, run, &display) => end,
+        end = replicas(client, run, size, &display) => end,
     };
     let live = &mut display.borrow_mut().live;
     if live.is_live() {
@@ -69,10 +89,29 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
     end
 }
 
+/// Returns the request to run a hidden subcommand of `icefield quantum` beside a replica.
+fn beside_replica(subcommand: &str) -> SessionRequest {
+    let command = ["/proc/self/exe", "quantum", subcommand].map(String::from).into();
+    SessionRequest::Exec { command, input: false, terminal: None }
+}
+
+/// Asks a run for its stage. Returns `None` if its first replica does not answer, or if the user may not ask.
+pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
+    let ask = async {
+        let session = client.session(run, ReplicaIndex::new(0), &beside_replica("stage")).await.ok()?;
+        let mut chunks = session.read("output").await.ok()?;
+        let mut json = Vec::new();
+        while let Some(chunk) = chunks.next().await.filter(|_| json.len() < 1024) {
+            json.extend_from_slice(&chunk.ok()?);
+        }
+        serde_json::from_slice(&json).ok()
+    };
+    tokio::time::timeout(Duration::from_secs(5), ask).await.ok()?
+}
+
 /// Reads the states of the run from its first replica, wherever that is, until one is final.
 async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) -> Result<RunState, CommandError> {
-    let command = ["/proc/self/exe", "quantum", "watch"].map(String::from).into();
-    let request = SessionRequest::Exec { command, input: false, terminal: None };
+    let request = beside_replica("watch");
     let mut pause = Duration::from_millis(20);
     loop {
         tokio::time::sleep(pause).await;
@@ -104,7 +143,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
                         return Ok(state);
                     }
                     let mut display = display.borrow_mut();
-                    display.state = state;
+                    (display.state, display.changed) = (state, Instant::now());
                     display.refresh()?;
                 }
             }
@@ -116,8 +155,13 @@ const fn is_about_rights(code: icefield_api::ErrorCode) -> bool {
     matches!(code, icefield_api::ErrorCode::Forbidden | icefield_api::ErrorCode::Unauthenticated)
 }
 
-/// Follows the replicas of the run. Returns if they keep crashing, or if the run is gone.
-async fn replicas(client: &Client, run: &ServiceName, display: &RefCell<Display>) -> Result<RunState, CommandError> {
+/// Follows the `size` replicas of the run. Returns if they keep crashing, or if the run is scaled or gone.
+async fn replicas(
+    client: &Client,
+    run: &ServiceName,
+    size: u32,
+    display: &RefCell<Display>,
+) -> Result<RunState, CommandError> {
     let mut statuses = StatusFollower::new(client);
     loop {
         let status = statuses.next(Duration::from_secs(1)).await;
@@ -125,8 +169,11 @@ async fn replicas(client: &Client, run: &ServiceName, display: &RefCell<Display>
             .map_err(|error| error.hint(format!("the run goes on; `icefield quantum result {run}` waits for it")))?;
         if let Some(status) = status {
             let service = status.services.iter().find(|service| service.name == *run && service.desired > 0);
-            let ServiceStatus { replicas, .. } =
+            let ServiceStatus { replicas, desired, .. } =
                 service.ok_or_else(|| CommandError::new(format!("{run} was stopped")))?;
+            if *desired < size {
+                return Ok(RunState::Failed(format!("it needs {size} replicas, and was scaled to {desired}")));
+            }
             if let Some(replica) = replicas.iter().find(|replica| replica.restarts >= MAX_RESTARTS) {
                 let (index, how) = (replica.index, replica.message.as_deref().unwrap_or("it gave no reason"));
                 return Ok(RunState::Failed(format!("replica {index} has ended {} times: {how}", replica.restarts)));

@@ -9,14 +9,15 @@ mod replica;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use icefield_api::SCHEMA;
+use futures_util::StreamExt as _;
+use icefield_api::{SCHEMA, ServiceStatus};
 use icefield_client::Client;
-use icefield_quantum::{Outcome, RunState, Task};
+use icefield_quantum::{Outcome, RunState, Stage, Task};
 use icefield_spec::{Cpu, Name, ServiceName};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::circuit::CircuitArgs;
-use self::declare::{Draft, Shape};
+use self::declare::Draft;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::wanted::in_force;
@@ -72,6 +73,9 @@ enum QuantumCommand {
     /// Prints the states of a run, beside its first replica
     #[command(hide = true)]
     Watch,
+    /// Prints the stage of a run, beside its first replica
+    #[command(hide = true)]
+    Stage,
 }
 
 #[derive(Debug, Args)]
@@ -81,7 +85,7 @@ struct RunArgs {
     /// The number of replicas to split the state over: 1, 2, 4, … [default: the fewest that it fits on]
     #[arg(long, value_name = "N", value_parser = power_of_two, help_heading = "Placement")]
     replicas: Option<u32>,
-    /// A label whose value the nodes of all replicas must share [default: rack, else zone, as far as there is room]
+    /// A label whose value the nodes of all replicas must share [default: they prefer one rack, or else one zone]
     #[arg(long, value_name = "LABEL", help_heading = "Placement")]
     within: Option<String>,
     /// The processor time that is reserved for each replica. It also uses what is idle
@@ -127,6 +131,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, C
                 output::line(&format!("{run} is stopped")).map(|()| 0)
             })
         }),
+        QuantumCommand::Stage => output::json(&Stage::of(".".as_ref())).map(|()| 0),
         QuantumCommand::Read => circuit::read_for_parent(),
         QuantumCommand::Replica { task } => replica::run(&task),
         QuantumCommand::Watch => Ok(icefield_quantum::watch(".".as_ref(), &mut std::io::stdout().lock()).map(|()| 0)?),
@@ -154,17 +159,20 @@ fn check(task: &Task, json: bool) -> Result<u8, CommandError> {
 async fn list(client: &Client, json: bool) -> Result<u8, CommandError> {
     let (spec, status) = (in_force(client).await?, client.status(None, connect::NO_WAIT).await?);
     let runs: Vec<_> = status.services.iter().filter(|service| declare::is_run(&spec, &service.name)).collect();
+    let stages = runs.iter().map(|run| follow::stage(client, &run.name));
+    let stages: Vec<Option<Stage>> = futures_util::stream::iter(stages).buffered(8).collect().await;
+    let runs: Vec<_> = runs.into_iter().zip(stages).collect();
+    let entry = |(service, stage): &(&ServiceStatus, _)| serde_json::json!({"run": service.name, "stage": stage, "replicas": service.replicas});
     match json {
-        true => output::json(&serde_json::json!({"schema": SCHEMA, "runs": runs}))?,
+        true => output::json(&serde_json::json!({"schema": SCHEMA, "runs": Vec::from_iter(runs.iter().map(entry))}))?,
         false => output::print(&render::quantum::runs(&runs, &spec))?,
     }
     Ok(0)
 }
 
 async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, CommandError> {
-    let draft = Draft::new(client, task, arguments.namespace.clone(), arguments.cpu).await?;
-    let (shape, nodes): (Shape, _) =
-        fit::choose(client, &draft, task, arguments.replicas, arguments.within.as_deref()).await?;
+    let draft = Draft::new(client, (task, &arguments.circuit.file), arguments.namespace.clone(), arguments.cpu).await?;
+    let (shape, nodes) = fit::choose(client, &draft, task, arguments.replicas, arguments.within.as_deref()).await?;
     let run = &draft.name;
     // From here on, a signal must not end this process before it has removed the run.
     let mut signals =

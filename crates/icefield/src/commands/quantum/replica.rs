@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
 
-use icefield_quantum::{Gang, Replica, RunKey, Task};
+use icefield_quantum::{Gang, Replica, RunKey, Stage, Task};
 use icefield_spec::file_variable;
 
 use super::declare::{KEY, REPLICAS};
@@ -16,7 +16,7 @@ pub(super) fn run(package: &Path) -> Result<u8, CommandError> {
     open_files::allow_many_files();
     let folder = std::env::current_dir()?;
     // The results wait in the folder until the run is removed. An agent would restart a replica that ends.
-    while Replica::has_ended(&folder) {
+    while matches!(Stage::of(&folder), Stage::Done | Stage::Failed) {
         std::thread::park();
     }
     let task: Task = serde_json::from_slice(&std::fs::read(package.join(Task::FILE))?).map_err(|error| {
