@@ -57,8 +57,10 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
     let seconds = limits.time.as_secs().clamp(1, 1 << 20);
     // When the soft limit on processor time is reached, the kernel sends SIGXCPU, which tells this case apart from
     // other reasons for being killed.
+    // The program's file is mapped, and without optimisation it is larger than all else.
+    let program = std::fs::metadata(format!("/proc/{}/exe", child.id())).map_or(0, |file| file.len());
     let wanted = [
-        (Resource::As, limits.memory.saturating_add(OVERHEAD), 0),
+        (Resource::As, limits.memory.saturating_add(OVERHEAD.max(program + OVERHEAD / 4)), 0),
         (Resource::Cpu, seconds, 1),
         // A core dump could contain secrets that a template is rendered with.
         (Resource::Core, 0, 0),

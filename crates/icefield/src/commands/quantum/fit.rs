@@ -24,6 +24,8 @@ struct Fitting<'a> {
     labels: Vec<Option<String>>,
     /// True if the user demands the label.
     is_demanded: bool,
+    /// The memory that the namespace may have in all. The servers refuse a larger replica without a plan.
+    quota: Option<Bytes>,
     /// The rules that have refused the first shape that was planned.
     obstacles: Vec<UnplacedReason>,
 }
@@ -59,13 +61,15 @@ pub(super) async fn choose(
             known.map(|label| Some(label.to_owned())).chain([None]).collect()
         }
     };
+    let spec = in_force(client).await?;
+    let quota = draft.name.namespace().and_then(|namespace| spec.namespaces.get(namespace)?.memory);
     let mut fitting =
-        Fitting { client, draft, task, nodes, labels, is_demanded: within.is_some(), obstacles: Vec::new() };
+        Fitting { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };
     let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
     match fitting.first(qubits, counts).await? {
         Some(found) => Ok(found),
         None => {
-            let (mut error, spec) = (fitting.refusal(replicas).await?, in_force(client).await?);
+            let mut error = fitting.refusal(replicas).await?;
             if spec.services.keys().any(|name| is_run(&spec, name)) {
                 error = error
                     .hint("other runs keep their room until their results are fetched; see `icefield quantum list`");
@@ -91,7 +95,9 @@ impl Fitting<'_> {
                 continue;
             };
             let room = |node: &NodeStatus| node.memory.get().saturating_sub(node.memory_used.get()) / bytes;
-            if self.nodes.iter().map(room).sum::<u64>() < u64::from(replicas) {
+            if self.nodes.iter().map(room).sum::<u64>() < u64::from(replicas)
+                || self.quota.is_some_and(|quota| bytes > quota.get())
+            {
                 continue;
             }
             let labels = if replicas == 1 { vec![None] } else { self.labels.clone() };
@@ -159,6 +165,9 @@ impl Fitting<'_> {
                     memory(free.sum()),
                 ),
             );
+        if let Some(quota) = self.quota {
+            error = error.cause(format!("the quota of your namespace is {}", memory(quota.get().into())));
+        }
         for UnplacedReason { rule, nodes, .. } in obstacles {
             error = error.cause(format!("{rule} rules out {}", count(nodes, "node")));
         }
