@@ -62,7 +62,7 @@ pub(crate) enum Compiled {
 }
 
 impl Program {
-    /// Reads and checks a file. Time and memory grow with the unrolled program, up to about a minute and 2 GiB.
+    /// Reads and checks a file. A few lines can take minutes and gigabytes, so read untrusted files in a process with limits.
     ///
     /// # Errors
     /// The file cannot be read, is not OpenQASM, or uses something that cannot be simulated.

@@ -55,10 +55,10 @@ pub fn run_worker<Q: Serialize>(mut worker: Command, questions: impl Iterator<It
 fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
     let seconds = limits.time.as_secs().clamp(1, 1 << 20);
+    // The program's file counts as address space, and an unoptimised one is larger than `OVERHEAD`.
+    let program = std::fs::metadata(format!("/proc/{}/exe", child.id())).map_or(0, |file| file.len());
     // When the soft limit on processor time is reached, the kernel sends SIGXCPU, which tells this case apart from
     // other reasons for being killed.
-    // The program's file is mapped, and without optimisation it is larger than all else.
-    let program = std::fs::metadata(format!("/proc/{}/exe", child.id())).map_or(0, |file| file.len());
     let wanted = [
         (Resource::As, limits.memory.saturating_add(OVERHEAD.max(program + OVERHEAD / 4)), 0),
         (Resource::Cpu, seconds, 1),

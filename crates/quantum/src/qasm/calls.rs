@@ -1,7 +1,7 @@
 //! Subroutines. The library inlines only those with single qubits and a result of bits, so all are inlined here:
 //!
 //! ```text
-//! c = parity(q, 2);   →   box { let a·1 = q; int n·2 = 2; BODY; c = RESULT; }
+//! c = parity(q, 2);   →   box { int n__local1 = 2; BODY with q for its parameter; c = RESULT; }
 //! ```
 
 use std::rc::Rc;

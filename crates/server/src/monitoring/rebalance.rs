@@ -58,7 +58,7 @@ pub(super) async fn run(app: &Arc<App>) {
 
 async fn round(app: &App, rule: RebalanceRule) -> Result<(), Failure> {
     let request = RebalanceRequest {
-        // At most a tenth of the time, and one processor for each solver, go into it.
+        // A tenth of the period, from one to five seconds.
         seconds: Some((rule.every.get() / 10_000).clamp(1, 5)),
         moves: None,
         solver: Some(rule.solver),
