@@ -65,6 +65,9 @@ pub(crate) struct BuildArguments {
     /// The NixOS options that a flake's virtual machine may not set.
     #[arg(skip)]
     pub(crate) reserved: Vec<String>,
+    /// True in the sandbox of a push.
+    #[arg(skip)]
+    pub(crate) sandboxed: bool,
 }
 
 /// The options for the Nix program and its store.
@@ -251,6 +254,7 @@ impl BuildArguments {
             search_path: std::env::var("NIX_PATH").ok(),
             bases: scope.bases,
             impure: self.impure,
+            sandboxed: self.sandboxed,
             reserved: self.reserved.clone(),
         };
         if !self.impure {

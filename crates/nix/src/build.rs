@@ -119,18 +119,20 @@ impl Builder<'_> {
         outcome
     }
 
-    /// Evaluates and builds the target with a single call of Nix.
+    /// Builds the target, with a single evaluation.
     fn run(&self, target: &Target, on_line: &(dyn Fn(&str) + Sync)) -> Result<Built, NixError> {
         let folder = self.cache.write(target)?;
-        target.evaluation.check(self.nix, &folder, &target.title())?;
-        let mut command = target.evaluation.command(self.nix, &folder);
+        let what = target.title();
+        let run = |command, confinement| {
+            let call = Call::new(command, &*what).timeout(self.timeout).log(self.cache.log(target));
+            call.confined(confinement).on_line(on_line).stop(self.stop).run()
+        };
+        let mut command = target.evaluation.command(self.nix, &folder, &what, run)?;
         command.arg("--out-link").arg(self.cache.gc_root(target)?);
         if !self.builders.is_empty() {
             command.args(["--builders", &self.builders.join(" ; "), "--max-jobs", "0"]);
         }
-        let what = target.title();
-        let call = Call::new(command, &*what).timeout(self.timeout).log(self.cache.log(target));
-        let answer = call.on_line(on_line).stop(self.stop).run()?;
+        let answer = run(command, None)?;
         let path =
             output(&answer).ok_or_else(|| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })?;
         let closure = self.nix.closure(&path)?;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::NixError;
+use crate::confinement::Confinement;
 
 /// A run of a program, which answers on standard output and reports progress on standard error.
 pub(crate) struct Call<'a> {
@@ -19,6 +20,7 @@ pub(crate) struct Call<'a> {
     log: Option<PathBuf>,
     on_line: Option<&'a (dyn Fn(&str) + Sync)>,
     stop: Option<&'a AtomicBool>,
+    confinement: Option<Confinement>,
 }
 
 /// The number of last lines that are shown after a failure.
@@ -35,7 +37,15 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 impl<'a> Call<'a> {
     /// Creates a call. `what` describes its purpose in errors: `building the service web`.
     pub(crate) fn new(command: Command, what: impl Into<String>) -> Self {
-        Self { command, what: what.into(), timeout: DEFAULT_TIMEOUT, log: None, on_line: None, stop: None }
+        Self {
+            command,
+            what: what.into(),
+            timeout: DEFAULT_TIMEOUT,
+            log: None,
+            on_line: None,
+            stop: None,
+            confinement: None,
+        }
     }
 
     pub(crate) const fn timeout(mut self, timeout: Duration) -> Self {
@@ -61,11 +71,24 @@ impl<'a> Call<'a> {
         self
     }
 
+    /// Hides all files from the program that `confinement` does not name.
+    pub(crate) fn confined(mut self, confinement: Option<Confinement>) -> Self {
+        self.confinement = confinement;
+        self
+    }
+
+    fn spawn(&mut self) -> std::io::Result<Child> {
+        let command = self.command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        match &self.confinement {
+            Some(confinement) => confinement.spawn(command),
+            None => command.spawn(),
+        }
+    }
+
     /// Runs the program to its end, and returns its answer.
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
-        let spawned = self.command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut child = spawned.map_err(|source| match source.kind() {
+        let mut child = self.spawn().map_err(|source| match source.kind() {
             ErrorKind::NotFound => NixError::Absent { program: program.clone() },
             _ => NixError::NotRun { program: program.clone(), source },
         })?;

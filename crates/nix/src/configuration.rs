@@ -37,10 +37,9 @@ impl Nix {
     /// # Errors
     /// Fails if the flake cannot be evaluated, has no configurations, or uses files of this machine outside of its folder.
     pub fn configuration_names(&self, flake: &str) -> Result<Vec<String>, NixError> {
-        let own = flake.strip_prefix("path:").unwrap_or(flake);
-        let own: Vec<PathBuf> = own.starts_with('/').then(|| own.into()).into_iter().collect();
-        check_inputs(self, Path::new("/"), flake, &own, &format!("looking at the inputs of {flake}"))?;
-        self.ask(&format!("{flake}#nixosConfigurations"), "builtins.attrNames")
+        let (own, what) = (own_folder(flake), format!("looking at the inputs of {flake}"));
+        check_inputs(self, Path::new("/"), flake, &own, self.confinement(Some(&own))?, &what)?;
+        self.ask(flake, "nixosConfigurations", "builtins.attrNames")
     }
 
     /// Returns the machine's properties from one of the configurations.
@@ -48,15 +47,23 @@ impl Nix {
     /// # Errors
     /// Fails if the configuration cannot be evaluated.
     pub fn configuration(&self, flake: &str, name: &str) -> Result<Configuration, NixError> {
-        self.ask(&format!("{flake}#nixosConfigurations.{}", nix_string(name)), ASK)
+        self.ask(flake, &format!("nixosConfigurations.{}", nix_string(name)), ASK)
     }
 
     /// Applies a Nix function to an output of a flake, and returns the result.
-    fn ask<T: DeserializeOwned>(&self, output: &str, function: &str) -> Result<T, NixError> {
+    fn ask<T: DeserializeOwned>(&self, flake: &str, attribute: &str, function: &str) -> Result<T, NixError> {
+        let output = format!("{flake}#{attribute}");
         let what = format!("evaluating {output}");
-        let command = self.command(["eval", "--json", "--no-write-lock-file", output, "--apply", function]);
-        let answer = Call::new(command, &*what).run()?;
+        let mut command = self.command(["eval", "--json", "--no-write-lock-file", &output, "--apply", function]);
+        command.current_dir("/");
+        let answer = Call::new(command, &*what).confined(self.confinement(Some(&own_folder(flake)))?).run()?;
         serde_json::from_str(&answer)
             .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
     }
+}
+
+/// Returns the folder of a flake, if it is on this machine.
+fn own_folder(flake: &str) -> Vec<PathBuf> {
+    let path = flake.strip_prefix("path:").unwrap_or(flake);
+    path.starts_with('/').then(|| path.into()).into_iter().collect()
 }

@@ -99,8 +99,8 @@ impl NixError {
     pub fn is_forbidden(&self) -> bool {
         match self {
             Self::Forbidden { .. } => true,
-            // These are Nix's own words: "access to … is forbidden in restricted mode".
-            _ => self.output().contains("forbidden in"),
+            // These are the words of Nix ("access to … is forbidden in restricted mode"), and of the kernel for a confined one.
+            _ => ["forbidden in", "Permission denied"].iter().any(|words| self.output().contains(words)),
         }
     }
 

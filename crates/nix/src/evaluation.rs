@@ -5,6 +5,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::call::Call;
+use crate::confinement::Confinement;
 use crate::expression::ROOT;
 use crate::{Nix, NixError};
 
@@ -16,23 +17,34 @@ pub(crate) enum Evaluation {
     /// The evaluation may read these files and folders of this machine, stores, and networks. This is Nix's restricted
     /// mode. Flakes are disabled, because the restrictions would not apply to them.
     Restricted(Vec<PathBuf>),
-    /// The evaluation may read flakes. This is Nix's pure mode. Inputs of flakes that are on this machine must be below
-    /// these paths.
-    Pure(Vec<PathBuf>),
+    /// The evaluation may read flakes. This is Nix's pure mode.
+    Pure {
+        /// The paths that inputs of flakes on this machine must be below.
+        readable: Vec<PathBuf>,
+        /// True if the kernel hides all other files from the evaluation.
+        confined: bool,
+    },
 }
 
 /// The URLs that expressions may fetch in restricted mode. SSH is excluded, because it would use the user's keys.
 const NETWORKS: &str = "http:// https:// git://";
 
 impl Evaluation {
-    /// Returns the command that evaluates and builds the expression in `folder`. Callers can add options to it.
-    pub(crate) fn command(&self, nix: &Nix, folder: &Path) -> Command {
-        const BUILD: [&str; 4] = ["build", "--json", "--print-build-logs", "--no-write-lock-file"];
-        let mut command = nix.command(BUILD);
-        if *self != Self::Unrestricted && nix.config().builds_as_user() {
-            // Without a sandbox, the build could read the user's files.
-            command.args(["--option", "sandbox", "true", "--option", "sandbox-fallback", "false"]);
-        }
+    /// Returns the command that builds the expression in `folder`. Callers can add options to it.
+    ///
+    /// Flakes are evaluated here, by a confined Nix that `run` runs, because that one cannot make the sandbox of a build. Everything
+    /// else is evaluated by the returned command.
+    ///
+    /// # Errors
+    /// Fails if a flake cannot be evaluated, or has a forbidden input. `what` describes the purpose in errors.
+    pub(crate) fn command(
+        &self,
+        nix: &Nix,
+        folder: &Path,
+        what: &str,
+        run: impl FnOnce(Command, Option<Confinement>) -> Result<String, NixError>,
+    ) -> Result<Command, NixError> {
+        let mut command = self.in_sandbox(nix, ["build", "--json", "--print-build-logs", "--no-write-lock-file"]);
         match self {
             Self::Unrestricted => {
                 command.arg("--impure").arg("--file").arg(folder.join(ROOT));
@@ -48,19 +60,32 @@ impl Evaluation {
                 }
                 command.arg("--file").arg(folder.join(ROOT));
             }
-            Self::Pure(_) => {
+            Self::Pure { readable, confined: false } => {
+                check_inputs(nix, folder, "path:.", readable, None, what)?;
                 command.current_dir(folder).arg("path:.#build");
             }
+            Self::Pure { readable, confined: true } => {
+                let sources = [readable.as_slice(), &[folder.to_owned()]].concat();
+                check_inputs(nix, folder, "path:.", readable, nix.confinement(Some(&sources))?, what)?;
+                let mut evaluate =
+                    self.in_sandbox(nix, ["eval", "--raw", "--no-write-lock-file", "path:.#build.drvPath"]);
+                evaluate.current_dir(folder);
+                let answer = run(evaluate, nix.confinement(Some(&sources))?)?;
+                let unreadable =
+                    |_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() };
+                command.arg(nix.outputs_of(&answer.parse().map_err(unreadable)?));
+            }
         }
-        command
+        Ok(command)
     }
 
-    /// Checks the inputs of the flakes that the expression in `folder` uses; see [`check_inputs`].
-    pub(crate) fn check(&self, nix: &Nix, folder: &Path, what: &str) -> Result<(), NixError> {
-        match self {
-            Self::Pure(paths) => check_inputs(nix, folder, "path:.", paths, what),
-            Self::Unrestricted | Self::Restricted(_) => Ok(()),
+    /// Returns a command of Nix whose builds cannot read the user's files, unless the expression may.
+    fn in_sandbox(&self, nix: &Nix, arguments: [&str; 4]) -> Command {
+        let mut command = nix.command(arguments);
+        if *self != Self::Unrestricted && nix.config().builds_as_user() {
+            command.args(["--option", "sandbox", "true", "--option", "sandbox-fallback", "false"]);
         }
+        command
     }
 }
 
@@ -74,11 +99,12 @@ pub(crate) fn check_inputs(
     folder: &Path,
     flake: &str,
     allowed: &[PathBuf],
+    confinement: Option<Confinement>,
     what: &str,
 ) -> Result<(), NixError> {
     let mut command = nix.command(["flake", "metadata", "--json", "--no-write-lock-file", flake]);
     command.current_dir(folder);
-    let answer = Call::new(command, what).run()?;
+    let answer = Call::new(command, what).confined(confinement).run()?;
     let answer: Value = serde_json::from_str(&answer)
         .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })?;
     let allowed: Vec<PathBuf> = with_targets(allowed.iter().map(PathBuf::as_path)).collect();

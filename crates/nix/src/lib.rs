@@ -12,6 +12,7 @@ mod build_cache;
 mod call;
 mod closure;
 mod configuration;
+mod confinement;
 mod error;
 mod evaluation;
 mod expression;

@@ -3,12 +3,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_spec::StorePath;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use crate::NixError;
 use crate::call::Call;
+use crate::confinement::Confinement;
 use crate::version::Version;
 
 /// The Nix program and the store to use.
@@ -40,6 +42,16 @@ impl NixConfig {
     pub fn physical_folder(&self) -> PathBuf {
         let inside = PathBuf::from(self.physical(&format!("{}/x", self.store_folder())));
         inside.parent().map_or_else(PathBuf::new, Path::to_owned)
+    }
+
+    /// Returns the folders of this machine that the store's URL names.
+    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+        let Some(store) = &self.store else { return Vec::new() };
+        let (url, parameters) = store.split_once('?').unwrap_or((store, ""));
+        let root = url_parameter(parameters, "root").or_else(|| Some(url.strip_prefix("local://").unwrap_or(url)));
+        let below_root = root.filter(|root| root.starts_with('/')).map(|root| Path::new(root).join("nix"));
+        let named = ["state", "log"].into_iter().filter_map(|name| url_parameter(parameters, name));
+        named.map(PathBuf::from).chain(below_root).chain([self.physical_folder()]).collect()
     }
 
     /// True if builds run as this user, who is not root. This is the case without a daemon, in a store that the user owns.
@@ -78,6 +90,7 @@ fn url_parameter<'a>(parameters: &'a str, name: &str) -> Option<&'a str> {
 #[derive(Debug, Clone)]
 pub struct Nix {
     config: NixConfig,
+    version: Version,
     version_text: String,
 }
 
@@ -95,7 +108,7 @@ impl Nix {
         let output = Call::new(command, "asking for its version").timeout(VERSION_TIMEOUT).run()?;
         let version_text = output.trim().to_owned();
         match Version::parse(&version_text) {
-            Some(version) if version >= Version::OLDEST => Ok(Self { config, version_text }),
+            Some(version) if version >= Version::OLDEST => Ok(Self { config, version, version_text }),
             _ => {
                 Err(NixError::TooOld { program: config.program.to_string_lossy().into_owned(), version: version_text })
             }
@@ -110,6 +123,24 @@ impl Nix {
     /// Returns the configured program and store.
     pub const fn config(&self) -> &NixConfig {
         &self.config
+    }
+
+    /// Returns the argument for `nix build` that stands for the outputs of a derivation.
+    pub(crate) fn outputs_of(&self, derivation: &StorePath) -> String {
+        format!("{derivation}{}", if self.version >= Version::NAMES_OUTPUTS { "^*" } else { "" })
+    }
+
+    /// Returns the limits for a call that reads flakes and may read `sources`; none if there is no such list.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be opened, or there is no place for temporary files.
+    pub(crate) fn confinement(&self, sources: Option<&[PathBuf]>) -> Result<Option<Confinement>, NixError> {
+        let Some(sources) = sources else { return Ok(None) };
+        // A confined Nix could not create the folders of a new store.
+        if self.config.store.is_some() || !self.config.physical_folder().exists() {
+            self.open_store()?;
+        }
+        Confinement::new(&self.config, sources).map(Some)
     }
 
     /// Returns a command that runs `nix`, with the experimental features enabled that this crate needs.

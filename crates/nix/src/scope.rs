@@ -15,6 +15,8 @@ pub struct Scope {
     pub bases: bool,
     /// True if expressions may read the environment and everything that the user may read. This is only for trusted expressions.
     pub impure: bool,
+    /// True if this process runs in a sandbox that hides all secrets, so that Nix needs no confinement of its own.
+    pub sandboxed: bool,
     /// The NixOS options that a flake's configuration may not set if it runs as a virtual machine.
     pub reserved: Vec<String>,
 }
@@ -28,5 +30,10 @@ impl Scope {
             Reference::Nixpkgs { .. } | Reference::Remote { .. } => None,
         };
         std::iter::once(self.folder.clone()).chain(nixpkgs).collect()
+    }
+
+    /// Returns the paths to which a Nix that reads flakes is confined; `None` if it is not.
+    pub(crate) fn confined_to(&self) -> Option<Vec<PathBuf>> {
+        (!self.impure && !self.sandboxed).then(|| self.readable())
     }
 }

@@ -1,5 +1,5 @@
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_spec::StorePath;
@@ -87,11 +87,12 @@ impl Nix {
             .ok_or_else(|| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
     }
 
-    /// Returns the reference of a flake with its current revision, without evaluating the flake.
-    pub(crate) fn lock_flake(&self, url: &str) -> Result<String, NixError> {
+    /// Returns the reference of a flake with its current revision, without evaluating the flake. With `sources`, Nix is confined to them.
+    pub(crate) fn lock_flake(&self, url: &str, sources: Option<&[PathBuf]>) -> Result<String, NixError> {
         let what = format!("looking for the flake {url}");
-        let answer =
-            Call::new(self.command(["flake", "metadata", "--json", "--no-write-lock-file", url]), &*what).run()?;
+        let mut command = self.command(["flake", "metadata", "--json", "--no-write-lock-file", url]);
+        command.current_dir("/");
+        let answer = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
         let parsed: Option<serde_json::Value> = serde_json::from_str(&answer).ok();
         let locked = parsed.as_ref().and_then(|answer| answer["url"].as_str());
         locked

@@ -309,7 +309,7 @@ impl Collector<'_, '_> {
         let evaluation = if scope.impure {
             Evaluation::Unrestricted
         } else if files.contains_key(FLAKE) {
-            Evaluation::Pure(scope.readable())
+            Evaluation::Pure { readable: scope.readable(), confined: !scope.sandboxed }
         } else {
             Evaluation::Restricted(scope.readable())
         };

@@ -90,7 +90,7 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
             *spec
         }
     };
-    build.build_timeout = policy.build_time;
+    (build.build_timeout, build.sandboxed) = (policy.build_time, true);
     build_services(&mut spec, &folder, &build)?;
     export_closures(&mut spec, &build)?;
     let packed = packages::open()?;

@@ -36,6 +36,12 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
     project.write("reader/flake.nix", &flake("", &read(&home)));
     let fetched = read(&format!("(builtins.fetchTree {{ type = \"path\"; path = \"{home}\"; }})"));
     project.write("fetcher/flake.nix", &flake("", &fetched));
+    let commit = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(&home).output().unwrap().stdout;
+    let commit = String::from_utf8(commit).unwrap();
+    let cloned = format!("(builtins.fetchGit {{ url = \"{home}\"; rev = \"{}\"; }})", commit.trim());
+    project.write("cloner/flake.nix", &flake("", &read(&cloned)));
+    let copied = format!("(builtins.fetchurl {{ url = \"file://{home}/token\"; sha256 = \"{}\"; }})", "0".repeat(52));
+    project.write("copier/flake.nix", &flake("", &copied));
     let text = |text: String| json!({"name": "web", "text": text});
     let cases = [
         json!({"file": "read.nix"}),
@@ -50,11 +56,17 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
         json!("./encoded#web"),
         json!("./reader#web"),
         json!("./fetcher#web"),
+        json!("./cloner#web"),
+        json!("./copier#web"),
         json!(format!("{home}#web")),
+        json!(format!("git+file://{home}#web")),
     ];
     for case in &cases {
         let error = project.service(nix(case.clone())).unwrap_err();
         assert!(!error.contains("hunter2"), "{case}: {error}");
+        // All users of the machine can read the store.
+        let copies = Command::new("grep").args(["-rl", "hunter2"]).arg(project.folder.path().join("store")).output();
+        assert_eq!(String::from_utf8_lossy(&copies.unwrap().stdout), "", "{case}");
     }
     // The user can allow what was refused above.
     project.impure = true;

@@ -99,6 +99,7 @@ fn lines_are_passed_on_while_it_is_built_with_nix() {
         search_path: None,
         bases: false,
         impure: false,
+        sandboxed: false,
     };
     let all = targets(&wanted, &scope, &project.nix).unwrap().targets;
     let builder = Builder {

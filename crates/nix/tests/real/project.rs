@@ -82,6 +82,7 @@ impl Project {
             search_path: None,
             bases: true,
             impure: self.impure,
+            sandboxed: false,
         };
         let wanted = targets(spec, &scope, &self.nix).map_err(|error| error.to_string())?;
         let builder = Builder {
