@@ -19,7 +19,7 @@ use crate::figure::TimeStatistics;
 use crate::placement::checker;
 use crate::{Common, Failure};
 
-/// Nodes of two sizes in five zones and racks of ten, a third with fast disks. Services have 2 to 18 replicas, five sizes and
+/// Nodes of two sizes in five zones and racks of ten, a third with fast disks. Services have 2 to `most` replicas, five sizes and
 /// three priorities. All are spread, a third prefer fast disks, and every fifth must be in a rack with the one before it.
 const FLEET: &str = r#"
 cluster("bench")
@@ -29,7 +29,7 @@ for n in range(var("nodes", default = 500)):
 for n in range(var("services", default = 100)):
     service("s%d" % n,
         run = container("app:1"),
-        replicas = 2 + n * 7 % 17,
+        replicas = 2 + n * 7 % (var("most", default = 18) - 1),
         cpu = ["250m", "500m", 1, "1500m", 2][n * 3 // 2 % 5],
         memory = "1GiB",
         ports = {"http": dynamic()},
@@ -46,9 +46,12 @@ pub(crate) struct BridgeArguments {
     /// Number of nodes
     #[arg(long, default_value_t = 500)]
     nodes: u32,
-    /// Number of services, each with ten pods on average
+    /// Number of services
     #[arg(long, default_value_t = 100)]
     services: u32,
+    /// The most replicas of a service; the least is 2
+    #[arg(long, default_value_t = 18, value_parser = clap::value_parser!(u32).range(2..))]
+    most_replicas: u32,
     /// Number of turns
     #[arg(long, default_value_t = 3)]
     runs: usize,
@@ -61,7 +64,7 @@ pub(crate) struct BridgeArguments {
 pub(crate) struct BridgeFigures {
     manifests: TimeStatistics,
     pods: u64,
-    /// The points that no layout avoids, because services have more replicas than there are zones.
+    /// The points that no layout avoids.
     least_cost: u64,
     stock: Vec<SchedulingRun>,
     bridge: Vec<SchedulingRun>,
@@ -90,10 +93,9 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
         icefield(format!("compile --target kubernetes --out out-{round} -Dservices=1000"))?;
         times.push(start.elapsed());
     }
-    let spec = icefield(format!("check --json -Dnodes={} -Dservices={}", arguments.nodes, arguments.services))?;
+    let BridgeArguments { nodes, services, most_replicas, .. } = arguments;
+    let spec = icefield(format!("check --json -Dnodes={nodes} -Dservices={services} -Dmost={most_replicas}"))?;
     let spec = serde_json::from_slice::<Spec>(&spec)?.resolve();
-    let replicas = spec.services.values().flat_map(|service| 0..u64::from(service.replicas));
-    let least_cost = replicas.map(|earlier| 128 * (earlier / 5)).sum();
     let (mut stock, mut bridge) = (Vec::new(), Vec::new());
     for _ in 0..arguments.runs {
         stock.push(schedule(&spec, None, arguments.qps)?);
@@ -102,10 +104,23 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
     Ok(BridgeFigures {
         manifests: TimeStatistics::new(Duration::from_secs(1), times),
         pods: spec.replica_count(),
-        least_cost,
+        least_cost: least_cost(&spec),
         stock,
         bridge,
     })
+}
+
+/// Returns a lower bound of [`cost`]: replicas must share zones if there are more than five, and racks if they outnumber those that
+/// they must be near.
+fn least_cost(spec: &Spec) -> u64 {
+    let mut points = 0;
+    for service in spec.services.values() {
+        let partner = service.rules.keep_with.first().and_then(|near| spec.services.get(&near.service));
+        let racks = u64::from(partner.unwrap_or(service).replicas);
+        let shared = |earlier: u64| 128 * (earlier / racks.min(5)) + 64 * (earlier / racks);
+        points += (0..u64::from(service.replicas)).map(shared).sum::<u64>();
+    }
+    points
 }
 
 /// Fills a new cluster with nodes and pending pods. Their names are those of their replicas.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
 use icefield_spec::StorePath;
@@ -126,7 +127,7 @@ impl Inputs {
             return None;
         }
         // Reading something other than a regular file could block.
-        let bytes = if metadata.is_some() { fs::read(path).ok() } else { None };
+        let bytes = if metadata.is_some() { read_at_most(path, size).ok() } else { None };
         let (Some(metadata), Some(bytes)) = (metadata, bytes) else {
             self.hashes.insert(shown, "missing".into());
             return None;
@@ -165,6 +166,13 @@ impl Inputs {
             }
         }
     }
+}
+
+/// Reads a file up to its stated size. Those in `/proc` state none, and may never end or never answer.
+fn read_at_most(path: &Path, size: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(size).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// True unless the folder is a checkout of nixpkgs, which has tens of thousands of files.
@@ -282,6 +290,13 @@ mod tests {
             assert_ne!(gather(at).0, before.0, "{name}");
             write(at, name, &text);
         }
+    }
+
+    #[test]
+    fn a_file_without_end_is_not_read() {
+        let mut inputs = Inputs::default();
+        inputs.text("/proc/self/pagemap", None);
+        assert!(inputs.hashes["/proc/self/pagemap"].starts_with(blake3::hash(b"").to_hex().as_str()));
     }
 
     #[test]

@@ -54,8 +54,10 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
             let text = std::fs::read_to_string(log)?;
             Ok([quantile(text.lines().filter_map(|line| line.rsplit('\t').next()?.parse().ok()), 0.99) / 1e3])
         })?;
-        let p99_ms = paced.into_iter().map(|(name, [p99])| (name, p99)).collect();
-        all.push(Comparison { rate: Some(rate), p99_ms, ..Comparison::new(load, full) });
+        let p99_ms: BTreeMap<_, _> = paced.into_iter().map(|(name, [p99])| (name, p99)).collect();
+        let comparison = Comparison::new(load, full);
+        let is_quick = meets_goal(["envoy", "haproxy"].map(|peer| p99_ms[peer] / p99_ms["icefield"]));
+        all.push(Comparison { rate: Some(rate), p99_ms, met: comparison.met && is_quick, ..comparison });
     }
     let handshakes = |port| (0..10).map(|_| h2load(&stand, &format!("--h1 -c 200 -n 200 {}", url(port, true)))).sum();
     all.push(Comparison::new(
@@ -77,9 +79,14 @@ impl Comparison {
             p99_ms: BTreeMap::new(),
             to_envoy,
             to_haproxy,
-            met: to_envoy >= 1.2 && to_haproxy >= 0.8,
+            met: meets_goal([to_envoy, to_haproxy]),
         }
     }
+}
+
+/// True if Icefield is better enough than Envoy, and near enough to HAProxy, by these factors.
+fn meets_goal([to_envoy, to_haproxy]: [f64; 2]) -> bool {
+    to_envoy >= 1.2 && to_haproxy >= 0.8
 }
 
 fn url(port: u16, is_secure: bool) -> String {

@@ -5,6 +5,7 @@
 
 mod auth;
 mod body;
+mod client;
 mod compress;
 mod connection;
 mod cork;
@@ -14,6 +15,7 @@ mod mesh;
 mod pool;
 mod refusal;
 mod request;
+mod streams;
 mod target;
 mod upstream;
 
