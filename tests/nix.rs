@@ -25,7 +25,8 @@ impl Shop {
             let entry = entry.unwrap();
             shop.environment.write(entry.file_name().to_str().unwrap(), &fs::read_to_string(entry.path()).unwrap());
         }
-        let count = shop.environment.path("count");
+        // An evaluation can write only to the folders of its store.
+        let count = shop.environment.path("state/count");
         let script = format!(
             "#!/bin/sh\nfor word; do case $word in --file|eval|--expr) echo \"$*\" >>{};; esac; done\nexec nix \"$@\"\n",
             count.display()
@@ -50,7 +51,7 @@ impl Shop {
 
     /// Returns the number of evaluations so far.
     fn evaluations(&self) -> usize {
-        fs::read_to_string(self.environment.path("count")).unwrap_or_default().lines().count()
+        fs::read_to_string(self.environment.path("state/count")).unwrap_or_default().lines().count()
     }
 
     fn file(&self) -> std::path::PathBuf {

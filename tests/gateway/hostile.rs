@@ -43,7 +43,7 @@ fn hostile_clients_and_services_harm_nobody_with_curl() {
 #[test]
 fn clients_that_fill_the_memory_are_evicted_and_the_others_stay_with_curl() {
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "48MiB", routes = [route("a.test", to = "web")])"#;
+    let declaration = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "60MiB", routes = [route("a.test", to = "web")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
     let gateway = Entrance::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);

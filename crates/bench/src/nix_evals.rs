@@ -143,7 +143,7 @@ impl Workspace {
         let at = |name: &str| folder.path().join(name).display().to_string();
         let script = format!(
             "#!/bin/sh\nfor word; do case $word in --file|--expr|eval) echo \"$*\" >>{}; break;; esac; done\nexec nix \"$@\"\n",
-            at("count")
+            at("state/count")
         );
         fs::write(folder.path().join("nix"), script)?;
         fs::set_permissions(folder.path().join("nix"), fs::Permissions::from_mode(0o755))?;
@@ -165,7 +165,7 @@ impl Workspace {
     }
 
     fn evaluations(&self) -> usize {
-        fs::read_to_string(self.folder.path().join("count")).unwrap_or_default().lines().count()
+        fs::read_to_string(self.folder.path().join("state/count")).unwrap_or_default().lines().count()
     }
 
     /// Builds everything. Returns the time in seconds, and the number of evaluations.

@@ -276,16 +276,7 @@ impl BuildArguments {
             let count = format!("{} of {} could not be built", failures.len(), wanted.targets.len());
             let error = CommandError::new(format!("{count}; nothing was changed"));
             let error = failures.iter().fold(error, |error, failure| error.cause(failure.to_string()));
-            let forbidden = failures.iter().any(NixError::is_forbidden);
-            let confined = failures.iter().any(NixError::is_about_sandbox);
-            let error = match (forbidden, confined) {
-                (true, _) => {
-                    error.hint("--impure lets Nix read what else you can read; use it for files that you trust")
-                }
-                (_, true) => error
-                    .hint("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust"),
-                (false, false) => error,
-            };
+            let error = failures.iter().find_map(hint_for).into_iter().fold(error, CommandError::hint);
             return Err(BuildFailure { error, watched: wanted.watched.into_iter().collect() });
         }
         let paths: Vec<_> = built.iter().map(|built| built.path.clone()).collect();
@@ -296,6 +287,23 @@ impl BuildArguments {
             nix.copy_to(&paths, cache)?;
         }
         Ok(Builds { built, known, watched: wanted.watched.into_iter().collect() })
+    }
+}
+
+/// Returns what a user can do about a failed build, if its cause is a known one.
+fn hint_for(failure: &NixError) -> Option<&'static str> {
+    if failure.needs_daemon() {
+        Some(
+            "a build during the evaluation (import from derivation) needs Nix's daemon, or --impure for files that you trust",
+        )
+    } else if failure.is_forbidden() {
+        Some("--impure lets Nix read what else you can read; use it for files that you trust")
+    } else if failure.lacks_source() {
+        Some("a flake in a git repository has only the files that `git add` was run for")
+    } else if failure.is_about_sandbox() {
+        Some("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust")
+    } else {
+        None
     }
 }
 

@@ -121,6 +121,8 @@ impl<'a> Call<'a> {
         let start = Instant::now();
         let end = loop {
             match lines.recv_timeout(POLL_INTERVAL) {
+                // Nix's garbage collector says so if it cannot read `/proc`, and does without.
+                Ok(line) if self.confinement.is_some() && line.starts_with("GC Warning: pthread_getattr_np") => {}
                 Ok(line) => {
                     if let Some(file) = &mut log {
                         // A full disk must not stop the program. The last lines are shown in any case.

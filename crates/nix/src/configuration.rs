@@ -5,6 +5,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::call::Call;
+use crate::confinement::with_repositories;
 use crate::evaluation::check_inputs;
 use crate::{Nix, NixError};
 
@@ -38,7 +39,7 @@ impl Nix {
     /// Fails if the flake cannot be evaluated, has no configurations, or uses files of this machine outside of its folder.
     pub fn configuration_names(&self, flake: &str) -> Result<Vec<String>, NixError> {
         let (own, what) = (own_folder(flake), format!("looking at the inputs of {flake}"));
-        check_inputs(self, Path::new("/"), flake, &own, self.confinement(Some(&own))?, &what)?;
+        check_inputs(self, Path::new("/"), flake, &own, self.confinement(Some(&with_repositories(&own)))?, &what)?;
         self.ask(flake, "nixosConfigurations", "builtins.attrNames")
     }
 
@@ -56,7 +57,8 @@ impl Nix {
         let what = format!("evaluating {output}");
         let mut command = self.command(["eval", "--json", "--no-write-lock-file", &output, "--apply", function]);
         command.current_dir("/");
-        let answer = Call::new(command, &*what).confined(self.confinement(Some(&own_folder(flake)))?).run()?;
+        let confinement = self.confinement(Some(&with_repositories(&own_folder(flake))))?;
+        let answer = Call::new(command, &*what).confined(confinement).run()?;
         serde_json::from_str(&answer)
             .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
     }

@@ -1,15 +1,21 @@
-//! The limits of a Nix that reads flakes.
+//! The limits of a Nix that evaluates a stranger's expressions.
 //!
-//! Nix's pure mode lets a flake read a local repository whose commit it knows, and makes Nix copy any file that a flake names into the
-//! store, which all users can read. So the kernel (Landlock) hides all other files from that process.
+//! Its own pure and restricted modes are not enough: its fetchers can be led to other files than those that it has checked, they copy
+//! them into the store, which all users can read, and git runs programs that a repository names. So the kernel (Landlock) hides all
+//! other files from that process, it gets few variables, and it runs git through `git.sh`.
 
 use std::env;
 use std::ffi::OsStr;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, path_beneath_rules};
+use landlock::{
+    ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, Scope, path_beneath_rules,
+};
+use rustix::fs::{Access, access};
 use tempfile::TempDir;
 
 use crate::{NixConfig, NixError};
@@ -25,6 +31,8 @@ const SETTINGS: [&str; 6] =
     ["NIX_CONF_DIR", "NIX_USER_CONF_FILES", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
 /// The variables that move the folders of a store.
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
+/// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
+const KEPT: &str = "HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK";
 const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
 
 /// The files that one run of Nix can use.
@@ -32,17 +40,16 @@ const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
 pub(crate) struct Confinement {
     readable: Vec<PathBuf>,
     writable: Vec<PathBuf>,
-    /// Its folder for temporary files, because the usual one has those of other programs.
+    /// Its folder for temporary files, because the usual one has those of other programs. It also has its `git`.
     temporary: TempDir,
 }
 
 impl Confinement {
-    /// Allows Nix its own files and its store, and to read `sources` and the git repositories that they are part of.
+    /// Allows Nix its own files and its store, and to read `sources`.
     ///
     /// # Errors
     /// Fails if there is no place for temporary files.
     pub(crate) fn new(config: &NixConfig, sources: &[PathBuf]) -> Result<Self, NixError> {
-        let temporary = tempfile::tempdir().map_err(NixError::file("create a folder in", env::temp_dir()))?;
         let home = env::home_dir().unwrap_or_default();
         let base = |name: &str, usual: &str| paths_in(name).next().unwrap_or_else(|| home.join(usual));
         let (settings, cache) = (base("XDG_CONFIG_HOME", ".config"), base("XDG_CACHE_HOME", ".cache").join("nix"));
@@ -52,10 +59,13 @@ impl Confinement {
         readable.extend([".ssh/config", ".ssh/known_hosts"].map(|name| home.join(name)));
         readable.extend(SETTINGS.into_iter().flat_map(paths_in));
         readable.extend(installation(&config.program));
-        readable.extend(sources.iter().map(|source| repository(source, &home).to_owned()));
+        readable.extend_from_slice(sources);
 
         // Landlock can allow only what exists. If this fails, so does Nix, with a better message.
-        let _ = std::fs::create_dir_all(&cache);
+        let _ = fs::create_dir_all(&cache);
+        // Many machines run no programs from the usual folder.
+        let temporary = folder_with_git(&cache).or_else(|_| folder_with_git(&env::temp_dir()));
+        let temporary = temporary.map_err(NixError::file("put a program into", env::temp_dir()))?;
         let mut writable = vec!["/nix".into(), "/dev/null".into(), cache, temporary.path().to_owned()];
         writable.push(base("XDG_DATA_HOME", ".local/share").join("nix"));
         writable.extend(STORE.into_iter().flat_map(paths_in));
@@ -65,7 +75,12 @@ impl Confinement {
 
     /// Starts the program within the limits. On a kernel without Landlock (before Linux 5.13), it has none.
     pub(crate) fn spawn(&self, command: &mut Command) -> io::Result<Child> {
-        command.env("TMPDIR", self.temporary.path());
+        let is_kept = |name: &str| {
+            name.to_ascii_lowercase().ends_with("_proxy") || KEPT.split(' ').any(|start| name.starts_with(start))
+        };
+        command.env_clear().envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept)));
+        let programs = env::join_paths([self.temporary.path().to_owned()].into_iter().chain(paths_in("PATH")));
+        command.env("PATH", programs.map_err(io::Error::other)?).env("TMPDIR", self.temporary.path());
         // git ends if it cannot read the user's settings, and they may have credentials.
         command.env("GIT_CONFIG_GLOBAL", "/dev/null");
         // Root would open the store itself. On NixOS that takes a mount, which Landlock forbids.
@@ -79,7 +94,7 @@ impl Confinement {
 
     fn restrict_this_thread(&self) -> Result<(), landlock::RulesetError> {
         let (read, all) = (AccessFs::from_read(ABI::V3), AccessFs::from_all(ABI::V3));
-        let rules = Ruleset::default().handle_access(all)?.create()?;
+        let rules = Ruleset::default().handle_access(all)?.scope(Scope::from_all(ABI::V6))?.create()?;
         let rules = rules.add_rules(path_beneath_rules(&self.readable, read))?;
         rules.add_rules(path_beneath_rules(&self.writable, all))?.restrict_self().map(drop)
     }
@@ -102,10 +117,43 @@ fn installation(program: &OsStr) -> Vec<PathBuf> {
     prefix.iter().flat_map(|prefix| ["lib", "libexec"].map(|name| prefix.join(name))).chain([file.clone()]).collect()
 }
 
-/// Returns the git repository that Nix takes as a whole for a flake in `source`; `source` if there is none below the user's home.
-fn repository<'a>(source: &'a Path, home: &Path) -> &'a Path {
-    let mut candidates = source.ancestors().take_while(|folder| !home.starts_with(folder));
-    candidates.find(|folder| folder.join(".git").exists()).unwrap_or(source)
+/// Creates a temporary folder with `git.sh` as its `git`. Fails if that could not be run, because Nix would then find the real one.
+fn folder_with_git(parent: &Path) -> io::Result<TempDir> {
+    let folder = tempfile::tempdir_in(parent)?;
+    let git = folder.path().join("git");
+    fs::write(&git, include_str!("git.sh"))?;
+    fs::set_permissions(&git, Permissions::from_mode(0o700))?;
+    access(&git, Access::EXEC_OK)?;
+    Ok(folder)
+}
+
+/// Returns the folders of flakes with the git repositories that they are part of, because Nix takes those as a whole.
+pub(crate) fn with_repositories(folders: &[PathBuf]) -> Vec<PathBuf> {
+    let home = env::home_dir().unwrap_or_default();
+    folders.iter().flat_map(|folder| repository(folder, &home)).chain(folders.iter().cloned()).collect()
+}
+
+/// Returns the folders of the repository that has `folder`; none unless that is below the user's home, or beside it.
+fn repository(folder: &Path, home: &Path) -> Vec<PathBuf> {
+    let candidates = folder.ancestors().take_while(|folder| !home.starts_with(folder));
+    let mut repositories = candidates.filter(|folder| folder.join(".git").exists());
+    let Some(own) = repositories.next() else { return Vec::new() };
+    // A submodule has its objects in a repository further up.
+    let modules = repositories.map(|outer| outer.join(".git/modules"));
+    [own.to_owned()].into_iter().chain(main_git_folder(own)).chain(modules).collect()
+}
+
+/// Returns the git folder that has the objects of a linked work tree. Anybody can write the link, so that folder must confirm it.
+fn main_git_folder(tree: &Path) -> Option<PathBuf> {
+    let path_in = |file: &Path, prefix: &str| {
+        file.metadata().ok().filter(|own| own.is_file() && (1..4_096).contains(&own.len()))?;
+        let text = fs::read_to_string(file).ok()?;
+        file.parent()?.join(text.strip_prefix(prefix)?.trim_end()).canonicalize().ok()
+    };
+    let link = tree.canonicalize().ok()?.join(".git");
+    let entry = path_in(&link, "gitdir: ")?;
+    let main = entry.parent().filter(|list| list.ends_with("worktrees"))?.parent()?;
+    (path_in(&entry.join("gitdir"), "")? == link && main.join("objects").is_dir()).then(|| main.to_owned())
 }
 
 #[cfg(test)]
@@ -113,13 +161,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repository_of_the_whole_home_folder_does_not_open_it() {
+    fn neither_a_repository_of_the_whole_home_folder_nor_a_false_link_opens_other_folders() {
         let home = tempfile::tempdir().unwrap();
-        let at = |name: &str| home.path().join(name);
-        for folder in [".git", "alone", "work/.git", "work/shop"] {
-            std::fs::create_dir_all(at(folder)).unwrap();
+        let at = |name: &str| home.path().canonicalize().unwrap().join(name);
+        for folder in [".git", "alone", "work/.git/objects", "work/.git/worktrees/a", "work/shop", "linked", "false"] {
+            fs::create_dir_all(at(folder)).unwrap();
         }
-        assert_eq!(repository(&at("work/shop"), home.path()), at("work"));
-        assert_eq!(repository(&at("alone"), home.path()), at("alone"));
+        fs::write(at("work/.git/worktrees/a/gitdir"), format!("{}\n", at("linked/.git").display())).unwrap();
+        for tree in ["linked/.git", "false/.git"] {
+            fs::write(at(tree), "gitdir: ../work/.git/worktrees/a\n").unwrap();
+        }
+        let opened = |folder| repository(&at(folder), &at(""));
+        assert_eq!(opened("work/shop"), [at("work")]);
+        assert!(opened("alone").is_empty());
+        assert_eq!(opened("linked"), [at("linked"), at("work/.git")]);
+        assert_eq!(opened("false"), [at("false")]);
     }
 }

@@ -104,6 +104,16 @@ impl NixError {
         }
     }
 
+    /// True if a confined evaluation has tried to build something itself.
+    pub fn needs_daemon(&self) -> bool {
+        self.output().contains("opening pseudoterminal master")
+    }
+
+    /// True if a file is missing in Nix's copy of a flake.
+    pub fn lacks_source(&self) -> bool {
+        self.output().lines().any(|line| line.contains("-source/") && line.contains("No such file"))
+    }
+
     /// True if the build failed because Nix cannot use a sandbox.
     pub fn is_about_sandbox(&self) -> bool {
         self.output().contains("sandbox")

@@ -7,36 +7,48 @@ use serde_json::Value;
 use crate::call::Call;
 use crate::confinement::Confinement;
 use crate::expression::ROOT;
-use crate::{Nix, NixError};
+use crate::{Nix, NixError, Scope};
 
 /// The access rights of a target's evaluation. Its expressions may come from a stranger.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Evaluation {
-    /// The evaluation may read everything that the user may read, and the environment.
+pub(crate) struct Evaluation {
+    mode: EvaluationMode,
+    /// The files and folders of this machine that Nix lets expressions read, beside stores.
+    readable: Vec<PathBuf>,
+    /// Those that the kernel lets Nix read, if it is confined.
+    confined_to: Option<Vec<PathBuf>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EvaluationMode {
+    /// Expressions may read everything that the user may read, and the environment.
     Unrestricted,
-    /// The evaluation may read these files and folders of this machine, stores, and networks. This is Nix's restricted
-    /// mode. Flakes are disabled, because the restrictions would not apply to them.
-    Restricted(Vec<PathBuf>),
-    /// The evaluation may read flakes. This is Nix's pure mode.
-    Pure {
-        /// The paths that inputs of flakes on this machine must be below.
-        readable: Vec<PathBuf>,
-        /// True if the kernel hides all other files from the evaluation.
-        confined: bool,
-    },
+    /// Nix's restricted mode. Flakes are disabled, because the restrictions would not apply to them.
+    Restricted,
+    /// Nix's pure mode, for flakes.
+    Pure,
 }
 
 /// The URLs that expressions may fetch in restricted mode. SSH is excluded, because it would use the user's keys.
 const NETWORKS: &str = "http:// https:// git://";
 
 impl Evaluation {
+    pub(crate) fn new(scope: &Scope, has_flakes: bool) -> Self {
+        let mode = match has_flakes {
+            _ if scope.impure => EvaluationMode::Unrestricted,
+            true => EvaluationMode::Pure,
+            false => EvaluationMode::Restricted,
+        };
+        Self { mode, readable: scope.readable(), confined_to: scope.confined_to(has_flakes) }
+    }
+
     /// Returns the command that builds the expression in `folder`. Callers can add options to it.
     ///
-    /// Flakes are evaluated here, by a confined Nix that `run` runs, because that one cannot make the sandbox of a build. Everything
-    /// else is evaluated by the returned command.
+    /// A confined Nix cannot make the sandbox of a build. So `run` has one evaluate the expression here, and the returned command only
+    /// builds the derivation.
     ///
     /// # Errors
-    /// Fails if a flake cannot be evaluated, or has a forbidden input. `what` describes the purpose in errors.
+    /// Fails if the expression cannot be evaluated, or has a forbidden input. `what` describes the purpose in errors.
     pub(crate) fn command(
         &self,
         nix: &Nix,
@@ -44,45 +56,48 @@ impl Evaluation {
         what: &str,
         run: impl FnOnce(Command, Option<Confinement>) -> Result<String, NixError>,
     ) -> Result<Command, NixError> {
-        let mut command = self.in_sandbox(nix, ["build", "--json", "--print-build-logs", "--no-write-lock-file"]);
-        match self {
-            Self::Unrestricted => {
-                command.arg("--impure").arg("--file").arg(folder.join(ROOT));
-            }
-            Self::Restricted(paths) => {
-                command.args(["--option", "experimental-features", "nix-command"]);
-                command.args(["--option", "restrict-eval", "true", "--option", "allowed-uris", NETWORKS, "--impure"]);
-                for (at, path) in with_targets(paths.iter().map(PathBuf::as_path).chain([folder])).enumerate() {
-                    // Files on the search path may be read. The prefix prevents `<nixpkgs>` from being searched for there.
-                    let mut entry = std::ffi::OsString::from(format!("icefield-{at}="));
-                    entry.push(path);
-                    command.arg("-I").arg(entry);
-                }
-                command.arg("--file").arg(folder.join(ROOT));
-            }
-            Self::Pure { readable, confined: false } => {
-                check_inputs(nix, folder, "path:.", readable, None, what)?;
-                command.current_dir(folder).arg("path:.#build");
-            }
-            Self::Pure { readable, confined: true } => {
-                let sources = [readable.as_slice(), &[folder.to_owned()]].concat();
-                check_inputs(nix, folder, "path:.", readable, nix.confinement(Some(&sources))?, what)?;
-                let mut evaluate =
-                    self.in_sandbox(nix, ["eval", "--raw", "--no-write-lock-file", "path:.#build.drvPath"]);
-                evaluate.current_dir(folder);
-                let answer = run(evaluate, nix.confinement(Some(&sources))?)?;
-                let unreadable =
-                    |_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() };
-                command.arg(nix.outputs_of(&answer.parse().map_err(unreadable)?));
+        let sources = self.confined_to.as_ref().map(|paths| [paths.as_slice(), &[folder.to_owned()]].concat());
+        if self.mode == EvaluationMode::Pure {
+            check_inputs(nix, folder, "path:.", &self.readable, nix.confinement(sources.as_deref())?, what)?;
+        }
+        let mut build = self.in_sandbox(nix, &["build", "--json", "--print-build-logs"]);
+        let Some(confinement) = nix.confinement(sources.as_deref())? else {
+            self.name_expression(&mut build, folder, None);
+            return Ok(build);
+        };
+        let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
+        self.name_expression(&mut evaluate, folder, Some("drvPath"));
+        let answer = run(evaluate, Some(confinement))?;
+        let unreadable = |_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() };
+        build.arg(nix.outputs_of(&answer.parse().map_err(unreadable)?));
+        Ok(build)
+    }
+
+    /// Adds the arguments for the expression in `folder`, or for one of its attributes.
+    fn name_expression(&self, command: &mut Command, folder: &Path, attribute: Option<&str>) {
+        command.arg("--no-write-lock-file");
+        if self.mode == EvaluationMode::Pure {
+            let attribute = attribute.map(|name| format!(".{name}")).unwrap_or_default();
+            command.current_dir(folder).arg(format!("path:.#build{attribute}"));
+            return;
+        }
+        if self.mode == EvaluationMode::Restricted {
+            command.args(["--option", "experimental-features", "nix-command"]);
+            command.args(["--option", "restrict-eval", "true", "--option", "allowed-uris", NETWORKS]);
+            for (at, path) in with_targets(self.readable.iter().map(PathBuf::as_path).chain([folder])).enumerate() {
+                // Files on the search path may be read. The prefix prevents `<nixpkgs>` from being searched for there.
+                let mut entry = std::ffi::OsString::from(format!("icefield-{at}="));
+                entry.push(path);
+                command.arg("-I").arg(entry);
             }
         }
-        Ok(command)
+        command.arg("--impure").arg("--file").arg(folder.join(ROOT)).args(attribute);
     }
 
     /// Returns a command of Nix whose builds cannot read the user's files, unless the expression may.
-    fn in_sandbox(&self, nix: &Nix, arguments: [&str; 4]) -> Command {
+    fn in_sandbox(&self, nix: &Nix, arguments: &[&str]) -> Command {
         let mut command = nix.command(arguments);
-        if *self != Self::Unrestricted && nix.config().builds_as_user() {
+        if self.mode != EvaluationMode::Unrestricted && nix.config().builds_as_user() {
             command.args(["--option", "sandbox", "true", "--option", "sandbox-fallback", "false"]);
         }
         command
@@ -112,8 +127,8 @@ pub(crate) fn check_inputs(
         let forbidden = |path| NixError::Forbidden { what: what.into(), path };
         for source in local_sources(&node["locked"]).map_err(forbidden)? {
             let source = std::fs::canonicalize(&source).unwrap_or(source);
-            // Nix takes a repository as a whole, even if the flake is in a subfolder.
-            let is_repository = |path: &PathBuf| source.join(".git").exists() && path.starts_with(&source);
+            // Nix takes a repository as a whole, even if the flake is in a subfolder, but only the files that git tracks.
+            let is_repository = |path: &PathBuf| node["locked"]["type"] == "git" && path.starts_with(&source);
             if !allowed.iter().any(|path| source.starts_with(path) || is_repository(path)) {
                 return Err(forbidden(source));
             }
@@ -131,7 +146,8 @@ fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
     const REMOTE: [&str; 4] = ["http://", "https://", "git://", "ssh://"];
     let text = |name: &str| locked[name].as_str();
     if text("type") == Some("path") {
-        return Ok(text("path").map(PathBuf::from).into_iter().collect());
+        // Nix keeps a relative path within the flake that names it.
+        return Ok(text("path").map(PathBuf::from).into_iter().filter(|path| path.is_absolute()).collect());
     }
     let Some(url) = text("url").filter(|url| !REMOTE.iter().any(|scheme| url.starts_with(scheme))) else {
         return Ok(Vec::new());
@@ -172,6 +188,7 @@ mod tests {
             (json!({"type": "git", "url": "/home/me/x"}), Some("/home/me/x")),
             (json!({"type": "tarball", "url": "file:///x.tar.gz"}), Some("/x.tar.gz")),
             (json!({"type": "git", "url": "https://host/x"}), None),
+            (json!({"type": "path", "path": "./x"}), None),
             (json!({"type": "github", "owner": "o", "repo": "r"}), None),
             (json!(null), None),
         ] {

@@ -292,7 +292,7 @@ impl Writer<'_> {
         if let Some(locked) = self.locked.get(url) {
             return Ok(locked.clone());
         }
-        let locked = self.nix.lock_flake(url, self.scope.confined_to().as_deref())?;
+        let locked = self.nix.lock_flake(url, self.scope.confined_to(true).as_deref())?;
         self.locked.insert(url.to_owned(), locked.clone());
         Ok(locked)
     }

@@ -130,7 +130,7 @@ impl Nix {
         format!("{derivation}{}", if self.version >= Version::NAMES_OUTPUTS { "^*" } else { "" })
     }
 
-    /// Returns the limits for a call that reads flakes and may read `sources`; none if there is no such list.
+    /// Returns the limits for a call that evaluates or fetches, and may read `sources`; none if there is no such list.
     ///
     /// # Errors
     /// Fails if the store cannot be opened, or there is no place for temporary files.

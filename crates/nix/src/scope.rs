@@ -1,5 +1,6 @@
 use std::path::PathBuf;
 
+use crate::confinement::with_repositories;
 use crate::reference::Reference;
 
 /// The surroundings of a declaration.
@@ -32,8 +33,17 @@ impl Scope {
         std::iter::once(self.folder.clone()).chain(nixpkgs).collect()
     }
 
-    /// Returns the paths to which a Nix that reads flakes is confined; `None` if it is not.
-    pub(crate) fn confined_to(&self) -> Option<Vec<PathBuf>> {
-        (!self.impure && !self.sandboxed).then(|| self.readable())
+    /// Returns the paths to which Nix is confined; `None` if it is not.
+    pub(crate) fn confined_to(&self, has_flakes: bool) -> Option<Vec<PathBuf>> {
+        if self.impure || self.sandboxed {
+            return None;
+        } else if has_flakes {
+            return Some(with_repositories(&self.readable()));
+        }
+        let entries = self.search_path.iter().flat_map(|all| all.split(':'));
+        let searched = entries.map(|entry| entry.split_once('=').map_or(entry, |(_, path)| path));
+        // What is left of a URL begins with two slashes.
+        let searched = searched.filter(|path| !path.is_empty() && !path.starts_with("//")).map(PathBuf::from);
+        Some(self.readable().into_iter().chain(searched).collect())
     }
 }

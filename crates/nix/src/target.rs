@@ -304,15 +304,9 @@ impl Collector<'_, '_> {
     }
 
     fn add(&mut self, kind: Kind, name: &ServiceName, system: &str, files: Files, inputs: Inputs) {
-        let key = Revision::of(&(self.nix_version, system, &files, &inputs.hashes));
-        let scope = self.writer.scope;
-        let evaluation = if scope.impure {
-            Evaluation::Unrestricted
-        } else if files.contains_key(FLAKE) {
-            Evaluation::Pure { readable: scope.readable(), confined: !scope.sandboxed }
-        } else {
-            Evaluation::Restricted(scope.readable())
-        };
+        let store = self.writer.nix.config().store_folder();
+        let key = Revision::of(&(self.nix_version, store, system, &files, &inputs.hashes));
+        let evaluation = Evaluation::new(self.writer.scope, files.contains_key(FLAKE));
         self.all.watched.extend(inputs.watched);
         self.all.targets.push(Target {
             kind,

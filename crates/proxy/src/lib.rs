@@ -17,6 +17,7 @@ mod limits;
 mod listener;
 mod mesh;
 mod overload;
+mod read_to_end;
 mod record;
 mod replica;
 mod stream;

@@ -40,10 +40,15 @@ pub(crate) struct Slot {
 impl Slots {
     /// Takes one of [`Gateway::connections`], unless all are taken or the client has its quarter. A trusted proxy may have all.
     pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
+        self.take_of_part(address, gateway, 4)
+    }
+
+    /// Takes one like [`Self::take`], for a client that may have one of `parts` equal parts.
+    pub(crate) fn take_of_part(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
         let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
         let mut counts = lock(&self.0);
         let own = counts.by_client.get(&client_of(address)).copied().unwrap_or(0);
-        if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections / 4 {
+        if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections.div_ceil(parts) {
             return None;
         }
         counts.all += 1;

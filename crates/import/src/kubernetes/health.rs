@@ -72,6 +72,17 @@ impl WorkloadReader<'_, '_> {
         }
     }
 
+    /// Returns the time for which the hook `preStop` sleeps.
+    pub(super) fn drain_seconds(&self) -> Option<u32> {
+        let stop = self.container.at("lifecycle.preStop");
+        let command = stop.at("exec.command").as_list().iter().map(Yaml::as_text).collect::<Vec<_>>().join(" ");
+        let slept = command
+            .rsplit_once("sleep ")
+            .filter(|(before, _)| !before.contains([';', '&']))
+            .and_then(|(_, seconds)| seconds.parse().ok());
+        number(stop.at("sleep.seconds")).or(slept)
+    }
+
     pub(super) fn update(&mut self, rest: &mut SourceList) {
         let spec = self.workload.manifest.yaml.at("spec");
         let replicas = number(spec.at("replicas")).unwrap_or(1);
@@ -99,15 +110,9 @@ impl WorkloadReader<'_, '_> {
             .into_iter()
             .for_each(|seconds| arguments.set("healthy_for", time(seconds)));
         rest.group("update", "rolling(", &arguments.0, ")");
-        let stop = self.container.at("lifecycle.preStop");
-        let command = stop.at("exec.command").as_list().iter().map(Yaml::as_text).collect::<Vec<_>>().join(" ");
-        let slept = command
-            .rsplit_once("sleep ")
-            .filter(|(before, _)| !before.contains([';', '&']))
-            .and_then(|(_, seconds)| seconds.parse().ok());
-        match number(stop.at("sleep.seconds")).or(slept) {
+        match self.drain_seconds() {
             Some(seconds) => rest.set("drain", time(seconds)),
-            None if !is_empty(stop) => self.note("lifecycle.preStop is left out"),
+            None if !is_empty(self.container.at("lifecycle.preStop")) => self.note("lifecycle.preStop is left out"),
             None => {}
         }
         let annotation = |name: &str| {

@@ -3,7 +3,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::project::{Project, nix};
+use crate::project::{Project, derivation, nix};
 
 /// Checking or planning a stranger's file must not reveal what is on the disk.
 #[test]
@@ -42,6 +42,11 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
     project.write("cloner/flake.nix", &flake("", &read(&cloned)));
     let copied = format!("(builtins.fetchurl {{ url = \"file://{home}/token\"; sha256 = \"{}\"; }})", "0".repeat(52));
     project.write("copier/flake.nix", &flake("", &copied));
+    project.write("%2e%2e/home/token", "a decoy");
+    project.write(
+        "decoy.nix",
+        &read("(builtins.fetchurl \"file://${toString ./.}/%2e%2e/home/token\") + \"\"").replace(" + \"/token\"", ""),
+    );
     let text = |text: String| json!({"name": "web", "text": text});
     let cases = [
         json!({"file": "read.nix"}),
@@ -51,6 +56,7 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
         text(fetched),
         text(format!("throw (builtins.readFile (builtins.fetchurl \"file://{home}/token\"))")),
         text(format!("(builtins.getFlake \"path:{shop}/inner\").packages.{system}.web")),
+        json!({"file": "decoy.nix"}),
         json!("./inner#web"),
         json!("./one-slash#web"),
         json!("./encoded#web"),
@@ -74,4 +80,49 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
         let error = project.service(nix(case.clone())).unwrap_err();
         assert!(error.contains("hunter2"), "{case}: {error}");
     }
+}
+
+/// Runs git in a folder of the declaration.
+fn git(project: &Project, folder: &str, arguments: &[&str]) {
+    let mut command = Command::new("git");
+    command.args(["-c", "user.name=a", "-c", "user.email=a@b"]).args(arguments);
+    assert!(command.current_dir(project.folder.path().join("shop").join(folder)).output().unwrap().status.success());
+}
+
+#[test]
+fn a_repository_cannot_make_git_run_its_programs_with_nix() {
+    let Some(project) = Project::new("a_repository_cannot_make_git_run") else { return };
+    // A confined Nix can write there.
+    let trace = project.folder.path().join("state/trace");
+    for (at, (setting, attribute)) in [("core.fsmonitor", ""), ("filter.x.clean", "filter=x")].into_iter().enumerate() {
+        for (folder, nested) in [(format!("top{at}"), "."), (format!("outer{at}"), "nested")] {
+            let own = format!("{folder}/{nested}");
+            project.write(&format!("{own}/.gitattributes"), &format!("* {attribute}"));
+            for folder in [&own, &folder] {
+                project.write(&format!("{folder}/file"), "old");
+                for arguments in [&["init"][..], &["add", "."], &["commit", "--allow-empty", "-m."]] {
+                    git(&project, folder, arguments);
+                }
+            }
+            git(&project, &own, &["config", setting, &format!("touch {}; cat", trace.display())]);
+            project.write(&format!("{own}/file"), "new");
+            project.write("web.nix", &format!("throw (builtins.readFile (builtins.fetchGit ./{folder} + \"/file\"))"));
+            let error = project.service(nix(json!({"file": "web.nix"}))).unwrap_err();
+            assert!(!trace.exists(), "{setting} in {own}: {error}");
+        }
+    }
+}
+
+#[test]
+fn flakes_in_work_trees_and_with_relative_inputs_are_built_with_nix() {
+    let Some(project) = Project::new("flakes_in_work_trees") else { return };
+    let system = format!("{}-linux", std::env::consts::ARCH);
+    let package = derivation("web", "hello").replace("builtins.currentSystem", &format!("\"{system}\""));
+    project.write("../main/lib/flake.nix", &format!("{{ outputs = _: {{ web = {package}; }}; }}"));
+    let outputs = format!("outputs = flakes: {{ packages.{system}.web = flakes.lib.web; }};");
+    project.write("../main/flake.nix", &format!("{{ inputs.lib.url = \"path:./lib\"; {outputs} }}"));
+    for arguments in [&["init"][..], &["add", "."], &["commit", "-m."], &["worktree", "add", "../shop"]] {
+        git(&project, "../main", arguments);
+    }
+    project.service(nix(json!(".#web"))).unwrap();
 }

@@ -9,7 +9,8 @@ use std::task::{Context, Waker};
 use hyper::Response;
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1;
-use hyper::rt::{Read, Write};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::task::coop::unconstrained;
 
@@ -17,8 +18,9 @@ use super::body::Upload;
 use super::connection::MAX_HEAD;
 use super::pool::SendError;
 use super::upstream::Outgoing;
+use crate::read_to_end::ReadToEnd;
 
-/// The longest body that surely fits into the buffers on its way, in bytes. A longer one must flow on while nobody reads the answer.
+/// The longest body that fits into the buffers of a socket, in bytes. A longer one must flow on while nobody reads the answer.
 const SMALL_BODY: u64 = 16 << 10;
 
 pub(super) struct Http1Client {
@@ -31,7 +33,8 @@ pub(super) struct Http1Client {
 struct Driver(Option<Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>>);
 
 impl Http1Client {
-    pub(super) async fn new(stream: impl Read + Write + Unpin + Send + 'static) -> hyper::Result<Self> {
+    pub(super) async fn new(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> hyper::Result<Self> {
+        let stream = TokioIo::new(ReadToEnd::new(stream));
         // Most requests are a head alone, for which the kernel's `send` is cheaper than its `writev`.
         let (sender, connection) = http1::Builder::new().max_buf_size(MAX_HEAD).writev(false).handshake(stream).await?;
         Ok(Self { sender, driver: Driver(Some(Box::pin(connection.with_upgrades()))) })
@@ -66,7 +69,8 @@ impl Http1Client {
         }
     }
 
-    /// True if it can take a request: both bodies of the last one have passed, and the replica has not closed it since.
+    /// True if it can take a request: both bodies of the last one have passed, and the replica has not closed it since. This takes a
+    /// step, so an idle connection must be asked now and then.
     pub(super) fn is_ready(&mut self) -> bool {
         self.driver.step_unattended();
         self.sender.is_ready()
@@ -111,7 +115,6 @@ mod tests {
     use std::time::Duration;
 
     use hyper::Request;
-    use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
     use super::*;
@@ -121,7 +124,7 @@ mod tests {
     /// Returns a connection, and its other end after that has read the start of a request and has sent `answer`.
     async fn answered(body: Upload, answer: &[u8]) -> (Http1Client, Response<Incoming>, DuplexStream) {
         let (near, mut far) = tokio::io::duplex(1_000);
-        let mut client = Http1Client::new(TokioIo::new(near)).await.unwrap();
+        let mut client = Http1Client::new(near).await.unwrap();
         let replica = async {
             assert!(far.read(&mut [0; 100]).await.unwrap() > 0);
             far.write_all(answer).await.unwrap();
@@ -151,14 +154,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_flows_on_after_an_early_answer() {
-        for (length, is_released) in [(5_000, true), (100_000, false)] {
-            let (mut client, _, mut far) = answered(Upload::Repeated(vec![b'x'; length].into()), EMPTY).await;
-            if is_released {
-                client.release();
-            }
-            let mut rest = vec![0; length - 100];
-            tokio::time::timeout(Duration::from_secs(5), far.read_exact(&mut rest)).await.unwrap().unwrap();
-        }
+    async fn an_answer_arrives_although_the_replica_has_closed_without_reading() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let near = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        // The runtime must not have seen the answer when the request is written.
+        let (mut far, _) = listener.accept().unwrap();
+        near.try_write(b"unread").unwrap();
+        std::io::Write::write_all(&mut far, b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n").unwrap();
+        drop(far);
+        let request = Request::post("/").body(Upload::Repeated("rest".into())).unwrap();
+        assert_eq!(Http1Client::new(near).await.unwrap().send(request.into()).await.unwrap().status(), 413);
+    }
+
+    #[tokio::test]
+    async fn a_long_body_flows_on_while_nobody_reads_the_answer() {
+        let (_client, _response, mut far) = answered(Upload::Repeated(vec![b'x'; 100_000].into()), EMPTY).await;
+        tokio::time::timeout(Duration::from_secs(5), far.read_exact(&mut vec![0; 99_900])).await.unwrap().unwrap();
     }
 }

@@ -63,6 +63,11 @@ pub(super) fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> 
     tokens(headers, name).any(|entry| entry.eq_ignore_ascii_case(token.as_bytes()))
 }
 
+/// True if a body has a transfer coding other than `chunked`. The proxy would remove its name without decoding it.
+pub(super) fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    tokens(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
+}
+
 /// Removes the headers whose names satisfy `is_meant`.
 pub(super) fn remove_where(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> bool) {
     let names: Vec<HeaderName> = headers.keys().filter(|name| is_meant(name.as_str())).cloned().collect();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http2};
-use hyper::{Request, Response, Version};
+use hyper::{Method, Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -55,6 +55,10 @@ pub(super) struct Lease {
     http1: Option<Http1>,
     /// The start of the request, until it has an outcome.
     waits_since: Option<Instant>,
+    /// True if the request has failed at this replica before. Its other idle connections may be just as stale.
+    is_repeated: bool,
+    /// True if the connection may take another request.
+    is_reusable: bool,
 }
 
 /// The reason why a replica has not answered.
@@ -99,8 +103,8 @@ impl Pool {
 }
 
 impl Lease {
-    pub(super) const fn new(load: Load, now: Instant) -> Self {
-        Self { load, http1: None, waits_since: Some(now) }
+    pub(super) const fn new(load: Load, now: Instant, is_repeated: bool) -> Self {
+        Self { load, http1: None, waits_since: Some(now), is_repeated, is_reusable: true }
     }
 
     /// Sends a request in the protocol of its version, and returns the head of the answer. With a `caller`, it goes through the mesh.
@@ -148,7 +152,10 @@ impl Lease {
             };
             Box::pin(sender.try_send_request(*request)).await.map_err(SendError::from)
         } else {
-            let connection = match replica.pool.take_http1(owner) {
+            // Many programs send a body after all. If it came late, it would be taken for the answer to the next client.
+            self.is_reusable = request.method() != Method::HEAD;
+            let idle = if self.is_repeated { None } else { replica.pool.take_http1(owner) };
+            let connection = match idle {
                 Some(connection) => connection,
                 None => match Box::pin(open_http1(replica, caller)).await {
                     Ok(sender) => Box::new(Opened { sender, owner: owner.cloned(), since: Instant::now() }),
@@ -160,11 +167,11 @@ impl Lease {
     }
 }
 
-async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<TokioIo<Box<dyn Stream>>, NotConnected> {
-    Ok(TokioIo::new(match caller {
+async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn Stream>, NotConnected> {
+    Ok(match caller {
         Some(caller) => Box::new(open_tunnel(replica, caller).await?),
         None => Box::new(replica.connect().await.map_err(|_| NotConnected::Unreachable)?),
-    }))
+    })
 }
 
 async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1Client, NotConnected> {
@@ -180,7 +187,7 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http
         // The request before this one has just tried in vain. Each one in the queue would wait as long again.
         return Err(NotConnected::Unreachable);
     }
-    let stream = connect(replica, caller).await?;
+    let stream = TokioIo::new(connect(replica, caller).await?);
     // A client that does not read holds only its own stream's window, so the connection's must never be the limit.
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.initial_stream_window_size(256 << 10).initial_connection_window_size(i32::MAX.unsigned_abs());
@@ -197,7 +204,7 @@ impl Drop for Lease {
         if let Some(start) = self.waits_since {
             lock(&replica.record).add_abandoned(now - start, now);
         }
-        let Some(mut open) = self.http1.take() else { return };
+        let Some(mut open) = self.http1.take().filter(|_| self.is_reusable) else { return };
         open.sender.release();
         if open.sender.is_closed() || now.duration_since(open.since) >= MAX_AGE {
             return;

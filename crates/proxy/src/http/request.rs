@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
@@ -126,12 +126,14 @@ impl Exchange {
 
     async fn answer(&mut self, table: Arc<Table>, request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
         if request.version() == Version::HTTP_2 {
-            let stream = self.connection.proxy.streams.take(self.connection.slot.address, &table.gateway);
+            // Streams cost a visitor nothing, and each can hold one of the mesh's connections, of which a service has fewer.
+            let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
+            let stream =
+                self.connection.proxy.streams.take_of_part(self.connection.slot.address, &table.gateway, parts);
             self.stream =
                 Some(stream.filter(|_| !self.connection.is_abusive()).ok_or(Refusal::TooMany(Duration::ZERO))?);
         }
-        if headers::tokens(request.headers(), &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
-        {
+        if headers::has_unknown_coding(request.headers()) {
             return Err(Refusal::Malformed);
         }
         if !matches!(self.connection.role, Role::Gateway) {

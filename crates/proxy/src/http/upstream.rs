@@ -81,6 +81,9 @@ impl Upstream<'_> {
             headers::mark_websocket(request.headers_mut());
         }
         let mut response = self.exchange(request).await?;
+        if headers::has_unknown_coding(response.headers()) {
+            return Err(Refusal::BadAnswer);
+        }
         let is_granted = response.status().is_informational() && headers::is_websocket(response.headers());
         headers::remove_hop_by_hop(response.headers_mut());
         if response.status().is_informational() {
@@ -126,7 +129,9 @@ impl Upstream<'_> {
         let mut tried = Vec::new();
         loop {
             let start = Instant::now();
-            let mut lease = Lease::new(self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?, start);
+            let load = self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?;
+            let is_repeated = tried.contains(&load.0.address);
+            let mut lease = Lease::new(load, start, is_repeated);
             let head = keeps_head.then(|| copy_of_head(&request));
             let copy = || {
                 let mut copy = head?;

@@ -13,6 +13,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::Identity;
 use super::traffic::CountedSocket;
+use crate::read_to_end::ReadToEnd;
 use crate::replica::Replica;
 
 /// The longest time from the connection to that byte.
@@ -66,9 +67,10 @@ pub(super) async fn relay(
 ) {
     // This comes first, so that it also holds if the proxy is killed.
     reset(program);
+    let mut patient = ReadToEnd::new(&mut *program);
     let is_complete = tokio::select! {
         biased;
-        copied = tokio::io::copy_bidirectional(program, tunnel) => copied.is_ok(),
+        copied = tokio::io::copy_bidirectional(&mut patient, tunnel) => copied.is_ok() && !patient.has_failed(),
         () = until => false,
     };
     if is_complete {

@@ -46,6 +46,12 @@ impl From<DeployError> for CommandError {
                 message.hint("--take-over makes it a part; --namespace NAME uses another namespace")
             }
             DeployError::Unmeshed(_) => message.hint("apply the file with mesh(mtls = \"permissive\") first"),
+            DeployError::Object(id, error) if error.to_string().contains("spec.selector: Invalid value") => {
+                let delete = format!("kubectl -n {} delete {} {}", id.namespace, id.kind.to_lowercase(), id.name);
+                Self::new(format!("{id} selects its pods by other labels, which Kubernetes cannot change")).hint(
+                    format!("`{delete}` ends its pods; or apply with --namespace NAME beside it, and switch over"),
+                )
+            }
             DeployError::Object(id, error)
                 if id.kind == "StatefulSet" && error.to_string().contains("updates to statefulset spec") =>
             {

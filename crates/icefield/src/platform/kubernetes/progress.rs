@@ -67,6 +67,7 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
 fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, bool) {
     let (record, target) = (&rollout.record, revision_of(&rollout.record.target));
     let note = match record.phase {
+        Phase::Waiting if rollout.trial_counts().is_some() => "waits for the pods of the last trial to end".into(),
         Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waits for {name}")),
         Phase::Trying => {
             let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());

@@ -1,0 +1,63 @@
+//! A connection whose last bytes are read even if writing to it fails.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A stream that reports an error of writing only once all is read. A replica may refuse an upload, and close without reading it.
+pub(crate) struct ReadToEnd<S> {
+    stream: S,
+    /// The error of a write. All later bytes are dropped.
+    failure: Option<io::ErrorKind>,
+}
+
+impl<S: Unpin> ReadToEnd<S> {
+    pub(crate) const fn new(stream: S) -> Self {
+        Self { stream, failure: None }
+    }
+
+    /// True if bytes were dropped.
+    pub(crate) const fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Takes a step of writing; returns `dropped` if that or an earlier one fails.
+    fn write<T>(&mut self, dropped: T, step: impl FnOnce(Pin<&mut S>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if self.failure.is_none() {
+            match ready!(step(Pin::new(&mut self.stream))) {
+                Ok(done) => return Poll::Ready(Ok(done)),
+                Err(error) => self.failure = Some(error.kind()),
+            }
+        }
+        Poll::Ready(Ok(dropped))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ReadToEnd<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let room = buffer.remaining();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        let is_at_end = room > 0 && buffer.remaining() == room;
+        Poll::Ready(self.failure.filter(|_| is_at_end).map_or(Ok(()), |kind| Err(kind.into())))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReadToEnd<S> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.write(bytes.len(), |stream| stream.poll_write(context, bytes))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write((), |stream| stream.poll_flush(context))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write((), |stream| stream.poll_shutdown(context))
+    }
+}
