@@ -28,7 +28,7 @@ impl Shop {
         // An evaluation can write only to the folders of its store.
         let count = shop.environment.path("state/count");
         let script = format!(
-            "#!/bin/sh\nfor word; do case $word in --file|eval|--expr) echo \"$*\" >>{};; esac; done\nexec nix \"$@\"\n",
+            "#!/bin/sh\nfor word; do case $word in --file|eval|--expr) echo \"$*\" >>{}; break;; esac; done\nexec nix \"$@\"\n",
             count.display()
         );
         let counter = shop.environment.write("bin/nix", "");

@@ -27,6 +27,17 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/garbage":
             self.wfile.write(b"\x00\x01 no HTTP\r\n\r\n")
             self.close_connection = True
+        elif self.path == "/late-body":
+            self.answer(200, "x" * 45)
+            time.sleep(1)
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nforeign")
+        elif self.path == "/coded":
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n")
+        elif self.path == "/once":
+            # The connection ends at its next request, as if a timeout had just run out.
+            time.sleep(0.5)
+            self.answer(200, "")
+            self.close_connection = self.rfile.readline() is not None
         elif self.path == "/slow":
             time.sleep(30)
         elif self.path in ["/node", "/sick-at-the-edge"]:

@@ -64,6 +64,29 @@ for _ in range(1000):
     cluster.stop();
 }
 
+#[test]
+fn connections_that_a_replica_has_spoilt_fail_no_other_request_with_curl() {
+    let environment = TestEnvironment::new();
+    let declaration =
+        r#"gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "api")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let gateway = Entrance::of(&cluster, "public");
+    wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
+
+    assert_eq!(gateway.curl("http://a.test/late-body", &["--head"]).status, 200);
+    assert_eq!(gateway.curl("http://a.test/mine", &[]).seen()["path"], "/mine");
+    assert_eq!(gateway.curl("http://a.test/coded", &[]).status, 502);
+
+    // More stale connections than a request has attempts.
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| gateway.curl("http://a.test/once", &[]));
+        }
+    });
+    assert_eq!(gateway.curl("http://a.test/mine", &[]).status, 200);
+    cluster.stop();
+}
+
 fn smuggling(gateway: &Entrance) {
     let hidden = "GET /admin/x HTTP/1.1\r\nHost: a.test\r\n\r\n";
     let length = hidden.len();

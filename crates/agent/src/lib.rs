@@ -3,6 +3,12 @@
 //! An [`Agent`] follows its node's generation, keeps the newest one on disk and uses that while no server answers. Each replica
 //! runs under its own supervisor ([`shim_main`]), so it outlives the agent, and the next agent adopts it. `core` decides what to do
 //! next without touching processes or clocks; the other modules carry that out.
+//!
+//! # Words
+//!
+//! - **monitor**: the process that stands for a container or a virtual machine below its shim.
+//! - **log sink**: a destination outside the cluster that gets the output of replicas.
+//! - **activation**: the switch of a node to another NixOS system, and back if the new one fails.
 
 mod accounts;
 mod activation;

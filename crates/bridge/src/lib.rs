@@ -9,6 +9,10 @@
 //! | [`install`] | the bridge's own objects and permissions | the command line |
 //! | [`rebalance`], [`advice`] | evictions; risks of nodes and reservations | the command line |
 //! | [`clock`] | the label with the grade of a node's clock | each node |
+//!
+//! # Words
+//!
+//! - **bridge**: the controller that has the placement engine choose the nodes of pods in a Kubernetes cluster.
 
 pub mod advice;
 mod api;

@@ -1,5 +1,11 @@
 //! The Nix binary cache: NARs, narinfos and signatures, a server for downloads and uploads, and a client that fetches
 //! paths from other caches.
+//!
+//! # Invariants of packages
+//!
+//! - The state, specs and plans contain only the names of packages. A name is the hash of the contents, so every copy can be checked,
+//!   whoever sends it. That is why packages are NARs: nodes exchange them like closures.
+//! - An apply is accepted only when a majority of the servers has its packages. A server that lacks one gets it from the others.
 
 mod blocking_permit;
 mod cache_info;

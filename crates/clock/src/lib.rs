@@ -11,6 +11,16 @@
 //! | `receiver` | the serial line, and the socket by which chrony gets the samples |
 //! | `monitor` | the task that does all this for an agent |
 //! | `rate` | the comparison of a clock's rate with a server's; no I/O |
+//!
+//! # Words
+//!
+//! - **grade**: the error bound of a node's clock, rounded up to a step of 1, 2 and 5. Placement goes by it.
+//!
+//! # Invariants
+//!
+//! - Only chrony sets a running node's clock. Leases depend on the rates of clocks, and never on their offsets.
+//! - An error bound is absent or true, never guessed. A worse grade counts at once, and a better one only after a while.
+//! - The state has only grades, and only for nodes with a declared source. Offsets and bounds are observations.
 
 mod chrony;
 mod estimator;

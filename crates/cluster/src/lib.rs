@@ -10,6 +10,10 @@
 //! - [`access`] decides which requests a client may make.
 //! - `catalog` lists the endpoints of all services, with the changes since an earlier list.
 //! - `rate_limit` limits the rate of events.
+//!
+//! # Words
+//!
+//! - **evacuation**: the start of an *unreachable* node's ordinary replicas elsewhere before its lease has expired. It can be taken back.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -13,6 +13,17 @@
 //! | `terraform` | the `.tf.json` files, in groups and states |
 //! | `kubernetes` | pools of Kubernetes machines, and their NixOS modules |
 //! | `wsl` | the files for Windows machines |
+//!
+//! # Words
+//!
+//! - **infrastructure**: what a file declares beside its spec: resources of clouds, Kubernetes machines, Windows machines, switches and
+//!   flows.
+//!
+//! # Invariants, also of `icefield-machine`
+//!
+//! - The infrastructure stays on the operator's computer. Servers get neither it nor a cloud's credentials.
+//! - A machine's resource and state follow from its number alone, so a new count touches no other machine.
+//! - No plan of Terraform is applied that destroys a machine which still serves, or more than was shown (`machine/cloud/steps.rs`).
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -13,6 +13,12 @@
 //! | [`kubernetes`] | the operator's computer | the authority of a declared Kubernetes cluster, and its nodes |
 //!
 //! NixOS images are built by `icefield-nix`. This crate knows nothing of Nix, of the servers' state, or of what an agent does.
+//!
+//! # Words
+//!
+//! - **seed**: what makes a machine with a pool's image one particular node: name, address, host key and join token.
+//! - **image**: the file system of a container, whose layers the cluster stores as packages; also the disk that all machines of a pool
+//!   boot.
 
 pub mod boot;
 pub mod image;

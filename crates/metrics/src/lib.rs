@@ -7,6 +7,20 @@
 //! ```
 //!
 //! `files` has what is written for other programs: rules for Prometheus, OpenSLO, dashboards for Grafana.
+//!
+//! # Words
+//!
+//! - **sample**: what an agent has measured since its last one; the leader makes one *step* of the history of all samples.
+//! - **objective**: the share of a service's requests that must be good (an SLO).
+//!
+//! # Invariants
+//!
+//! - The history does not go through Raft. Servers join their copies as sets, so the order does not matter.
+//! - Only numbers of replicas, sizes, risks, the traffic between services and plans of `rebalance` are decided by measurements. Their
+//!   changes are commands. The state refuses numbers and sizes outside the declared bounds; the leader bounds traffic.
+//! - A node's sample counts only for the replicas that are placed on it.
+//! - The dashboard can do only what the API lets its user do. It never makes markup of text, and its content security policy forbids
+//!   that.
 
 mod deadline;
 pub mod exposition;

@@ -78,6 +78,11 @@
 //! [`Engine::improve`] translates the state into numbers for the search in `icefield-search`. It carries out the layout that
 //! the search finds, without the moves that gain nothing, if every rule admits it. It can be stopped at any time. With a
 //! step limit and one thread, its result depends only on what the engine was fed.
+//!
+//! # Words
+//!
+//! - **gang**: a service whose unplaced replicas are placed all at once, or not at all.
+//! - **reservation**: room on a node that is kept for one replica which a forecast expects.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

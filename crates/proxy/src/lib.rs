@@ -5,6 +5,18 @@
 //!
 //! The proxy knows neither the agent nor the servers. It follows files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
 //! service. `follow` turns them into an immutable `Table`, and each request uses the table that was current when it arrived.
+//!
+//! # Invariants
+//!
+//! - Routes and their secrets are in the node plan, and not in the unit. So changing them restarts nothing.
+//! - The agent gives a proxy new routes only once it has their secrets and endpoints. A proxy talks to no server.
+//! - A replica of the mesh starts only once the firewall has its user and ports, and the proxy has reported its certificate.
+//! - A node gets certificates only for the services that are placed on it. Rules are applied on the node of the called replica.
+//!
+//! # Words
+//!
+//! - **gateway**: a daemon that leads traffic from outside to services, by its *routes*. Its program is the *proxy*.
+//! - **mesh**: the proxies on all nodes that carry the connections between services, in *tunnels* with a certificate at both ends.
 
 mod access_log;
 mod balancer;

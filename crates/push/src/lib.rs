@@ -18,6 +18,18 @@
 //!
 //! No repository on a server's disk is the truth. Each session makes its own from the cluster's record and a cache of packs,
 //! so any server can take any push, and a crash leaves no locks behind.
+//!
+//! # Words
+//!
+//! - **release**: one spec that a team's declaration has had, with its commit.
+//! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's.
+//!
+//! # Invariants
+//!
+//! - A branch moves only after a majority of the servers has its objects, and after its declaration is in force. If a push ends between
+//!   those two steps, the leader takes its release back (`cluster/src/reconcile/pushes.rs`).
+//! - No program of a pushed repository runs outside of a sandbox, and nothing that comes out of one is trusted: packages and closures are
+//!   checked against their names, and the spec by the servers, like any user's.
 
 mod endpoint;
 mod error;

@@ -11,6 +11,16 @@
 //! they have every shard between them. [`Replica`] is that loop.
 //!
 //! This crate knows no cluster. A replica finds the others in a file of endpoints, and reports its [`RunState`] in a file.
+//!
+//! # Words
+//!
+//! - **run**: one simulation of a quantum circuit: a gang in a declaration of its own. Each replica holds a *shard* of the state vector.
+//!
+//! # Invariants
+//!
+//! - Servers never see a circuit but as a package. It is parsed by the user's command and by the replicas, within their limits.
+//! - All replicas of a run take the same steps. Whatever depends on a replica's clock, disk or processor is agreed on first.
+//! - A checkpoint is deleted only when all replicas have a newer one, with its copy on another node.
 
 mod checkpoints;
 mod gang;

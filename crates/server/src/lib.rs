@@ -6,12 +6,19 @@
 //! - [`Leading`] does the leader's work: it receives heartbeats, and proposes what must happen next.
 //! - `cataloguer` keeps the list of all endpoints up to date on the leader, for clients that watch them.
 //! - `http` is the API, which every server serves.
+//! - `relay` stands between a server's agents and the leader: batches, vouching, waits for plans and endpoints.
+//! - `monitoring` records and copies the history, and decides alerts, numbers of replicas, sizes and risks.
+//! - `acme` orders and renews the certificates of gateways.
 //! - `packages` keeps the files that programs come with.
 //! - [`roster`] is the list of the servers, for everyone who must find them.
 //! - `security` gives a server its identity, and writes and sends the audit log.
 //! - `vault` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
 //! - [`restore`] makes a new cluster from a backup.
 //! - [`Server`] starts and connects all of these.
+//!
+//! # Words
+//!
+//! - **vouching**: a server's statement to the leader that the nodes whose heartbeats it answers itself are alive.
 
 mod acme;
 mod begin;

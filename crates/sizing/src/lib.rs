@@ -14,6 +14,12 @@
 //! processors or requests.
 //!
 //! Nothing that is learned can break the guard rails of [`Scaler`]: its bounds, the limit for its growth, and that a forecast only adds.
+//!
+//! # Words
+//!
+//! - **need**: the load of a service, as the number of replicas with which each would be at its target.
+//! - **size**: the CPU and memory of a replica. With `auto()`, a service *wants* one, and each replica is *granted* it when there is
+//!   room.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

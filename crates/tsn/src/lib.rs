@@ -6,6 +6,10 @@
 //!
 //! The schedules are *no-wait* schedules (Dürr and Nayak, RTNS 2016): each gate is open when its frame arrives. So no frame
 //! waits in a switch, and none can take the window of another.
+//!
+//! # Words
+//!
+//! - **flow**: one datagram in each period, with a deadline. On each link it has a *window*, in which *gates* hold all other frames back.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -26,7 +26,7 @@ pub(crate) use health::Health;
 pub(crate) use node_observation::NodeObservation;
 pub use observations::Observations;
 pub(crate) use observations::is_healthy;
-pub use reach::check_reach;
+pub use reach::{ReachRefusal, check_reach};
 pub use registration::{is_removed, registration};
 pub(crate) use returns::Returns;
 pub use traffic::TrafficAverages;

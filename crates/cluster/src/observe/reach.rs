@@ -5,6 +5,24 @@ use icefield_spec::{Host, Name};
 
 use crate::State;
 
+/// The reason why a node cannot be reached as it says.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReachRefusal {
+    /// A URL is without TLS.
+    #[error("{0} is not secured, and the agents of this cluster are reached over https")]
+    Plain(AgentUrl),
+    /// Its address is declared for another node.
+    #[error("{address} is declared as the address of node {other}; give {node} its own with --address")]
+    ForeignAddress {
+        /// The node that has sent the heartbeat.
+        node: Name,
+        /// The address in it.
+        address: Host,
+        /// The node that is declared with that address.
+        other: Name,
+    },
+}
+
 /// Checks the URLs and the address that a node gives for itself, in a cluster with certificates.
 ///
 /// Servers and other nodes connect there, so the URLs of its API and its cache must be on the machine that sends the
@@ -12,20 +30,18 @@ use crate::State;
 /// removed, and the node's message says so. The node then works without logs or without sharing closures.
 ///
 /// # Errors
-/// A URL is without TLS, or the address is declared for another node. The message says which.
-pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), String> {
+/// A URL is without TLS, or the address is declared for another node.
+pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), ReachRefusal> {
     if state.trust.is_empty() {
         return Ok(());
     }
     if let Some(plain) = heartbeat.api.iter().chain(&heartbeat.cache).find(|url| !url.is_secure()) {
-        return Err(format!("{plain} is not secured, and the agents of this cluster are reached over https"));
+        return Err(ReachRefusal::Plain(plain.clone()));
     }
     let is_new = state.nodes.get(node).is_none_or(|record| record.address != *heartbeat.address);
     if is_new && let Some(other) = declared_for(state, node, &heartbeat.address) {
-        let address = &heartbeat.address;
-        return Err(format!(
-            "{address} is declared as the address of node {other}; give {node} its own with --address"
-        ));
+        let (node, address, other) = (node.clone(), heartbeat.address.clone(), other.clone());
+        return Err(ReachRefusal::ForeignAddress { node, address, other });
     }
     let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
     let address = heartbeat.address.clone();
@@ -73,7 +89,9 @@ mod tests {
         Arc::make_mut(&mut sample.state.trust).authorities.push(record);
         let mut own_message = heartbeat(Vec::new());
         (own_message.api, own_message.address) = (Some(api.parse().unwrap()), address.parse().unwrap());
-        check_reach(&sample.state, &name("n3"), &mut own_message, from).map(|()| own_message)
+        check_reach(&sample.state, &name("n3"), &mut own_message, from)
+            .map(|()| own_message)
+            .map_err(|refusal| refusal.to_string())
     }
 
     #[test]

@@ -1,4 +1,13 @@
-use icefield_placement::{Change, ChangeKind, Engine, Placement};
+use icefield_placement::{Change, ChangeKind, Engine, Placement, ReplicaId};
+
+/// A replica that would have to change too, if some changes were made.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{replica} could not stay: {reason}")]
+pub struct Displaced {
+    replica: ReplicaId,
+    /// The engine's explanation.
+    reason: String,
+}
 
 /// Checks that `changes` lead from `current`, which `engine` knows, to a placement that needs no further changes.
 /// Returns them with the ports that the replicas get. The engine stays as it was.
@@ -6,8 +15,8 @@ use icefield_placement::{Change, ChangeKind, Engine, Placement};
 /// Replicas that had no room before may get some by the changes.
 ///
 /// # Errors
-/// Another replica would have to change too; the text names it.
-pub(crate) fn fitting(engine: &mut Engine, current: &Placement, changes: &[Change]) -> Result<Vec<Change>, String> {
+/// Another replica would have to change too.
+pub(crate) fn fitting(engine: &mut Engine, current: &Placement, changes: &[Change]) -> Result<Vec<Change>, Displaced> {
     engine.accept(changes);
     let further = engine.solve().changes;
     for change in changes {
@@ -21,7 +30,7 @@ pub(crate) fn fitting(engine: &mut Engine, current: &Placement, changes: &[Chang
                 *to = anew;
             }
             (None, ChangeKind::Place { .. }) => {}
-            _ => return Err(format!("{} could not stay: {}", further.replica, further.reason)),
+            _ => return Err(Displaced { replica: further.replica, reason: further.reason }),
         }
     }
     Ok(fitting)

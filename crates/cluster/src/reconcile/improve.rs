@@ -2,10 +2,11 @@ use std::collections::BTreeMap;
 
 use icefield_api::{MeasuredInputs, RebalanceProposal, SCHEMA, SolverOutcome};
 use icefield_placement::{Change, Cost, Effort, Engine, Improvement, Solver, SolverResult};
+use icefield_spec::ServiceName;
 
 use super::demands::Demands;
 use super::desired_replicas::DesiredReplicas;
-use super::fitting::fitting;
+use super::fitting::{Displaced, fitting};
 use super::host::UnjoinedNodes;
 use super::outlook::{Outlook, Placeholders};
 use super::placing::engine;
@@ -28,27 +29,47 @@ pub struct Search<'a> {
     pub spent: &'a (dyn Fn() -> f64 + Sync),
 }
 
+/// The reason why no better layout can be searched for now.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SearchRefusal {
+    /// Nothing is declared.
+    #[error("no spec has been applied yet, so there is nothing to lay out better")]
+    NoSpec,
+    /// This service has a rollout.
+    #[error("a rollout of {0} is under way; try again when it is done")]
+    Rollout(ServiceName),
+    /// An earlier rebalancing is not done.
+    #[error(
+        "a better layout is being carried out already: {left} of {moves} moves are left; let it end, or stop it by \
+         `icefield rebalance --stop`"
+    )]
+    Rebalancing {
+        /// The number of its moves that are left.
+        left: usize,
+        /// The number of all its moves.
+        moves: u32,
+    },
+    /// The placement is about to change.
+    #[error("replicas are being placed at the moment; try again in a second")]
+    Placing,
+}
+
 /// Searches for a better layout, and for room for the expected replicas.
 ///
 /// # Errors
-/// The state does not allow a rebalancing now; the text says why.
-pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, String> {
+/// The state does not allow a rebalancing now.
+pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRefusal> {
     if state.spec.is_none() {
-        return Err("no spec has been applied yet, so there is nothing to lay out better".into());
+        return Err(SearchRefusal::NoSpec);
     }
     if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_under_way()) {
-        return Err(format!("a rollout of {name} is under way; try again when it is done"));
+        return Err(SearchRefusal::Rollout(name.clone()));
     }
     if let Some(rebalance) = &state.rebalance {
-        let left = rebalance.left.len();
-        let moves = rebalance.moves;
-        return Err(format!(
-            "a better layout is being carried out already: {left} of {moves} moves are left; let it end, or stop it \
-             by `icefield rebalance --stop`"
-        ));
+        return Err(SearchRefusal::Rebalancing { left: rebalance.left.len(), moves: rebalance.moves });
     }
     if !engine(state, UnjoinedNodes::Absent).solve().changes.is_empty() {
-        return Err("replicas are being placed at the moment; try again in a second".into());
+        return Err(SearchRefusal::Placing);
     }
     let state = &without_reservations(state);
     let proposal = search_with(state, search, search.outlook, None);
@@ -151,6 +172,6 @@ fn default_moves(state: &State) -> u32 {
 }
 
 /// Checks that the changes of a proposal still fit, and returns them with the ports that the replicas get.
-pub fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, String> {
+pub fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Displaced> {
     fitting(&mut engine(&without_reservations(state), UnjoinedNodes::Absent), state.placed.placement(), changes)
 }

@@ -47,9 +47,10 @@ mod troubles;
 mod trust;
 
 pub use config::Config;
+pub use fitting::Displaced;
 pub use health::{every, lease};
 pub use holders::promise;
-pub use improve::{Search, check, propose};
+pub use improve::{Search, SearchRefusal, check, propose};
 pub use offline::place_offline;
 pub use outlook::Outlook;
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};

@@ -166,7 +166,8 @@ pub(crate) async fn heartbeat(
 ) -> Result<Json<HeartbeatReply>, Failure> {
     let (node, bytes) = (name(&node)?, body.bytes());
     let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
-    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from).map_err(Failure::invalid)?;
+    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
+        .map_err(|refusal| Failure::invalid(refusal.to_string()))?;
     reply(&app, app.relay.pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?)
 }
 

@@ -128,6 +128,6 @@ async fn answer(app: &App) -> Json<RebalanceAnswer> {
     Json(RebalanceAnswer { schema: SCHEMA, rebalance })
 }
 
-fn conflict(message: impl Into<String>) -> Failure {
-    Failure::new(ErrorCode::Conflict, message)
+fn conflict(message: impl ToString) -> Failure {
+    Failure::new(ErrorCode::Conflict, message.to_string())
 }
