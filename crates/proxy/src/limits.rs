@@ -1,6 +1,6 @@
 //! Limits for each client: of what it has open, and of its rate.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ pub(crate) struct Slots(Arc<Mutex<Counts>>);
 #[derive(Default)]
 struct Counts {
     all: u32,
-    by_client: BTreeMap<IpAddr, u32>,
+    by_client: HashMap<IpAddr, u32>,
 }
 
 /// One open thing. Dropping it makes room for another one.

@@ -61,3 +61,21 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ReadToEnd<S> {
         self.write((), |stream| stream.poll_shutdown(context))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_bytes_come_before_the_error_of_a_write() {
+        let (near, mut far) = tokio::io::duplex(100);
+        far.write_all(b"refused").await.unwrap();
+        drop(far);
+        let (mut near, mut read) = (ReadToEnd::new(near), Vec::new());
+        near.write_all(b"an upload").await.unwrap();
+        assert_eq!(near.read_to_end(&mut read).await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+        assert_eq!(read, b"refused");
+    }
+}

@@ -18,7 +18,7 @@ use crate::lock;
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// The body of a request on its way to a replica. The default is an empty one.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) enum Upload {
     #[default]
     Empty,
@@ -28,7 +28,7 @@ pub(super) enum Upload {
 }
 
 /// The state of an [`Upload`], for the task that waits for the answer.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct UploadProgress {
     /// The most bytes that are allowed.
     limit: u64,
@@ -139,15 +139,7 @@ impl Body for Content {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         match self.get_mut() {
             Self::Fixed(bytes) => take_frame(bytes),
-            Self::Replica { body, lease } => {
-                // A short body has usually come with its head.
-                let arrived = Pin::new(&mut *body).poll_frame(context);
-                if arrived.is_ready() {
-                    return arrived.map_err(Into::into);
-                }
-                lease.drive(context);
-                Pin::new(body).poll_frame(context).map_err(Into::into)
-            }
+            Self::Replica { body, .. } => Pin::new(body).poll_frame(context).map_err(Into::into),
             Self::Compressed(gzip) => gzip.poll_frame(context),
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::{Method, Uri};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use icefield_spec::ServiceName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -19,7 +19,6 @@ use tokio_rustls::server::TlsStream;
 
 use super::cork::Corked;
 use super::request::handle;
-use super::streams::Streams;
 use crate::certificates::ACME_PROTOCOL;
 use crate::limits::Slot;
 use crate::mesh::InboundCall;
@@ -113,21 +112,17 @@ impl Connection {
         // The future of a request has several kilobytes, which the library would move around and keep for idle connections.
         let service = service_fn(move |request| Box::pin(handle(Arc::clone(&own), request)));
         if is_http2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
             // In the mesh, one connection carries all calls of a service, some of which never end.
-            let (streams, most) = match self.role {
-                Role::Gateway => (Streams::Inline(Arc::default()), 100),
-                Role::Outbound { .. } | Role::Inbound(_) => (Streams::Spawned, 2_000),
-            };
-            let mut builder = http2::Builder::new(streams.clone());
-            builder.timer(TokioTimer::new()).max_concurrent_streams(most).max_header_list_size(MAX_HEAD as u32);
+            let streams = if matches!(self.role, Role::Gateway) { 100 } else { 2_000 };
+            builder.timer(TokioTimer::new()).max_concurrent_streams(streams).max_header_list_size(MAX_HEAD as u32);
             builder
                 .initial_connection_window_size(512 << 10)
                 .initial_stream_window_size(256 << 10)
                 .max_send_buf_size(64 << 10);
             let [stream, driver] = Corked::pair(stream);
             let mut served = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
-            let watched = self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown);
-            driver.drive(streams.run_beside(watched)).await;
+            driver.drive(self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown)).await;
         } else {
             let mut builder = http1::Builder::new();
             builder.max_buf_size(MAX_HEAD).header_read_timeout(None);

@@ -5,7 +5,6 @@
 
 mod auth;
 mod body;
-mod client;
 mod compress;
 mod connection;
 mod cork;
@@ -15,7 +14,6 @@ mod mesh;
 mod pool;
 mod refusal;
 mod request;
-mod streams;
 mod target;
 mod upstream;
 

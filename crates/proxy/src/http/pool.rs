@@ -1,22 +1,20 @@
 //! The connections to one replica.
 
 use std::sync::{Arc, Mutex};
-use std::task::Context;
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http2};
+use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Method, Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::body::Upload;
-use super::client::Http1Client;
 use super::connection::MAX_HEAD;
-use super::upstream::Outgoing;
 use crate::lock;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
+use crate::read_to_end::ReadToEnd;
 use crate::replica::{Load, Replica};
 
 /// The most idle connections to one replica.
@@ -36,7 +34,7 @@ struct Opened<Sender> {
     since: Instant,
 }
 
-type Http1 = Box<Opened<Http1Client>>;
+type Http1 = Opened<http1::SendRequest<Upload>>;
 
 /// The connections to one replica that can take a request.
 #[derive(Default)]
@@ -62,20 +60,13 @@ pub(super) struct Lease {
 }
 
 /// The reason why a replica has not answered.
-#[derive(Debug)]
 pub(super) enum SendError {
     /// No byte of the request was sent, so it may go elsewhere.
-    NotSent(Outgoing),
+    NotSent(Box<Request<Upload>>),
     /// No rule of the mesh allows the connection.
     Denied,
     /// The replica may have acted on the request.
     Failed,
-}
-
-impl From<TrySendError<Request<Upload>>> for SendError {
-    fn from(mut error: TrySendError<Request<Upload>>) -> Self {
-        error.take_message().map_or(Self::Failed, |request| Self::NotSent(request.into()))
-    }
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -84,15 +75,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 impl Pool {
     /// Closes the connections that are old, or were idle for long.
     pub(crate) fn sweep(&self, now: Instant) {
-        lock(&self.http1).retain_mut(|(open, used)| {
-            (open.sender.is_ready() || !open.sender.is_closed()) && now.duration_since(*used) < KEEP
-        });
+        lock(&self.http1).retain(|(open, used)| !open.sender.is_closed() && now.duration_since(*used) < KEEP);
         lock(&self.http2).retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
     }
 
     fn take_http1(&self, owner: Option<&ServiceName>) -> Option<Http1> {
         let mut idle = lock(&self.http1);
-        let at = idle.iter_mut().rposition(|(open, _)| open.owner.as_ref() == owner && open.sender.is_ready())?;
+        // A connection that was given back is ready only once both bodies have passed completely.
+        let at = idle.iter().rposition(|(open, _)| open.owner.as_ref() == owner && open.sender.is_ready())?;
         Some(idle.remove(at).0)
     }
 
@@ -110,7 +100,7 @@ impl Lease {
     /// Sends a request in the protocol of its version, and returns the head of the answer. With a `caller`, it goes through the mesh.
     pub(super) async fn send(
         &mut self,
-        request: Outgoing,
+        request: Request<Upload>,
         caller: Option<&Identity>,
     ) -> Result<Response<Incoming>, SendError> {
         let replica = Arc::clone(&self.load.0);
@@ -123,26 +113,19 @@ impl Lease {
         result
     }
 
-    /// Moves the answer's body on. It must be called whenever that is polled.
-    pub(super) fn drive(&mut self, context: &mut Context<'_>) {
-        if let Some(open) = &mut self.http1 {
-            open.sender.drive(context);
-        }
-    }
-
     async fn send_to(
         &mut self,
         replica: &Replica,
-        request: Outgoing,
+        request: Request<Upload>,
         caller: Option<&Identity>,
     ) -> Result<Response<Incoming>, SendError> {
         let owner = caller.map(|caller| &caller.name);
-        let not_sent = |error, request: Outgoing| match error {
+        let not_sent = |error, request: Request<Upload>| match error {
             NotConnected::Denied => SendError::Denied,
-            NotConnected::Unreachable => SendError::NotSent(request),
+            NotConnected::Unreachable => SendError::NotSent(request.into()),
         };
         // Opening needs much more memory than sending, so its future is not part of each request's.
-        if request.version() == Version::HTTP_2 {
+        let result = if request.version() == Version::HTTP_2 {
             let mut sender = match replica.pool.share_http2(owner) {
                 Some(sender) => sender,
                 None => match Box::pin(open_http2(replica, caller)).await {
@@ -150,7 +133,7 @@ impl Lease {
                     Err(error) => return Err(not_sent(error, request)),
                 },
             };
-            Box::pin(sender.try_send_request(*request)).await.map_err(SendError::from)
+            sender.try_send_request(request).await
         } else {
             // Many programs send a body after all. If it came late, it would be taken for the answer to the next client.
             self.is_reusable = request.method() != Method::HEAD;
@@ -158,12 +141,15 @@ impl Lease {
             let connection = match idle {
                 Some(connection) => connection,
                 None => match Box::pin(open_http1(replica, caller)).await {
-                    Ok(sender) => Box::new(Opened { sender, owner: owner.cloned(), since: Instant::now() }),
+                    Ok(sender) => Opened { sender, owner: owner.cloned(), since: Instant::now() },
                     Err(error) => return Err(not_sent(error, request)),
                 },
             };
-            self.http1.insert(connection).sender.send(request).await
-        }
+            self.http1.insert(connection).sender.try_send_request(request).await
+        };
+        result.map_err(|mut error: TrySendError<_>| {
+            error.take_message().map_or(SendError::Failed, |request| SendError::NotSent(request.into()))
+        })
     }
 }
 
@@ -174,8 +160,12 @@ async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn
     })
 }
 
-async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1Client, NotConnected> {
-    Http1Client::new(connect(replica, caller).await?).await.map_err(|_| NotConnected::Unreachable)
+async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<http1::SendRequest<Upload>, NotConnected> {
+    let stream = TokioIo::new(ReadToEnd::new(connect(replica, caller).await?));
+    let opened = http1::Builder::new().max_buf_size(MAX_HEAD).handshake(stream).await;
+    let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
+    tokio::spawn(connection.with_upgrades());
+    Ok(sender)
 }
 
 async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<Upload>, NotConnected> {
@@ -204,11 +194,8 @@ impl Drop for Lease {
         if let Some(start) = self.waits_since {
             lock(&replica.record).add_abandoned(now - start, now);
         }
-        let Some(mut open) = self.http1.take().filter(|_| self.is_reusable) else { return };
-        open.sender.release();
-        if open.sender.is_closed() || now.duration_since(open.since) >= MAX_AGE {
-            return;
-        }
+        let is_usable = |open: &Http1| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE;
+        let Some(open) = self.http1.take().filter(|open| self.is_reusable && is_usable(open)) else { return };
         let mut idle = lock(&replica.pool.http1);
         if idle.len() < MAX_IDLE {
             idle.push((open, now));

@@ -41,11 +41,13 @@ pub(super) fn websocket(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
         .then(|| hyper::upgrade::on(request))
 }
 
-/// A request for a replica. It is boxed, because it passes through six futures that would each hold and move two copies.
-pub(super) type Outgoing = Box<Request<Upload>>;
-
 /// Makes the request for a replica from a head whose headers are ready, and the path and query `target`.
-pub(super) fn request_for(mut head: Parts, target: Uri, body: Upload, is_http2: bool) -> Result<Outgoing, Refusal> {
+pub(super) fn request_for(
+    mut head: Parts,
+    target: Uri,
+    body: Upload,
+    is_http2: bool,
+) -> Result<Request<Upload>, Refusal> {
     head.extensions.clear();
     (head.version, head.uri) = (Version::HTTP_11, target);
     // The length comes from the body as it was parsed, and from no header.
@@ -65,7 +67,7 @@ pub(super) fn request_for(mut head: Parts, target: Uri, body: Upload, is_http2: 
     } else {
         head.headers.remove(TE);
     }
-    Ok(Box::new(Request::from_parts(head, body)))
+    Ok(Request::from_parts(head, body))
 }
 
 impl Upstream<'_> {
@@ -73,7 +75,7 @@ impl Upstream<'_> {
     pub(super) async fn forward(
         self,
         connection: &Arc<Connection>,
-        mut request: Outgoing,
+        mut request: Request<Upload>,
         websocket: Option<OnUpgrade>,
     ) -> Result<Response<Content>, Refusal> {
         let websocket = websocket.map(|client| (client, request.method().clone(), request.uri().clone()));
@@ -98,7 +100,7 @@ impl Upstream<'_> {
     }
 
     /// Gets the head of an answer from one of the replicas. The timeout starts anew for as long as the request's body keeps arriving.
-    pub(super) async fn exchange(self, request: Outgoing) -> Result<Response<Content>, Refusal> {
+    pub(super) async fn exchange(self, request: Request<Upload>) -> Result<Response<Content>, Refusal> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
         let mut answer = pin!(self.attempts(request, upload.as_deref()));
@@ -121,7 +123,7 @@ impl Upstream<'_> {
     /// body, and within that replica's budget.
     async fn attempts(
         self,
-        mut request: Outgoing,
+        mut request: Request<Upload>,
         upload: Option<&UploadProgress>,
     ) -> Result<Response<Content>, Refusal> {
         let is_safe = request.method().is_safe() && upload.is_none();
@@ -132,13 +134,11 @@ impl Upstream<'_> {
             let load = self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?;
             let is_repeated = tried.contains(&load.0.address);
             let mut lease = Lease::new(load, start, is_repeated);
-            let head = keeps_head.then(|| copy_of_head(&request));
-            let copy = || {
-                let mut copy = head?;
-                *copy.body_mut() = upload.map_or(Some(Upload::Empty), UploadProgress::repeat)?;
-                Some(copy)
-            };
-            let result = lease.send(request, self.caller).await;
+            let (head, body) = request.into_parts();
+            let head_copy = keeps_head.then(|| head.clone());
+            let copy =
+                || Some(Request::from_parts(head_copy?, upload.map_or(Some(Upload::Empty), UploadProgress::repeat)?));
+            let result = lease.send(Request::from_parts(head, body), self.caller).await;
             let (now, replica) = (Instant::now(), &lease.load.0);
             let is_of_proxy =
                 |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE);
@@ -154,7 +154,7 @@ impl Upstream<'_> {
                     replica.eject(&"the proxy on its node cannot reach it");
                     (copy(), Refusal::Unreachable)
                 }
-                Err(SendError::NotSent(request)) => (Some(request), Refusal::Unreachable),
+                Err(SendError::NotSent(request)) => (Some(*request), Refusal::Unreachable),
                 Err(SendError::Denied) => return Err(Refusal::Denied),
                 Ok(_) | Err(SendError::Failed) => {
                     if upload.and_then(fault_of_client).is_none() {
@@ -168,14 +168,6 @@ impl Upstream<'_> {
             deadline::shorten(request.headers_mut(), now - start);
         }
     }
-}
-
-/// Returns the same request with an empty body.
-fn copy_of_head(request: &Request<Upload>) -> Outgoing {
-    let mut copy = Outgoing::default();
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
-    copy
 }
 
 /// Returns the refusal for a body that has failed by the client's fault.
