@@ -1,7 +1,8 @@
 #!/bin/sh
 # The `git` of a confined Nix. Expressions choose the repositories, and the settings of a repository can name programs for git to run.
 set -eu
-PATH=${PATH#*:}
+# The first entry leads to this script.
+case $PATH in *:*) PATH=${PATH#*:} ;; *) exit 127 ;; esac
 
 folder=. git_dir=
 while :; do
