@@ -63,7 +63,7 @@ impl Confinement {
 
         // Landlock can allow only what exists. If this fails, so does Nix, with a better message.
         let _ = fs::create_dir_all(&cache);
-        // Many machines run no programs from the usual folder.
+        // The cache comes first, because many machines mount /tmp with `noexec`.
         let temporary = folder_with_git(&cache).or_else(|_| folder_with_git(&env::temp_dir()));
         let temporary = temporary.map_err(NixError::file("put a program into", env::temp_dir()))?;
         let mut writable = vec!["/nix".into(), "/dev/null".into(), cache, temporary.path().to_owned()];

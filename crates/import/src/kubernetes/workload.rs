@@ -93,7 +93,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         }
         let grace =
             number(self.pod.at("terminationGracePeriodSeconds")).filter(|seconds| *seconds != 30 && *seconds > 0);
-        // In Kubernetes, the hook's time is a part of it.
+        // Kubernetes counts the sleep of `preStop` as part of the grace period; `stop_grace` begins after it.
         let drain = self.drain_seconds().filter(|_| !self.is_job()).unwrap_or(0);
         grace.into_iter().for_each(|seconds| rest.set("stop_grace", time(seconds.saturating_sub(drain).max(1))));
         self.report_the_rest();

@@ -43,10 +43,9 @@ fn expressions_read_nothing_outside_of_their_folder_with_nix() {
     let copied = format!("(builtins.fetchurl {{ url = \"file://{home}/token\"; sha256 = \"{}\"; }})", "0".repeat(52));
     project.write("copier/flake.nix", &flake("", &copied));
     project.write("%2e%2e/home/token", "a decoy");
-    project.write(
-        "decoy.nix",
-        &read("(builtins.fetchurl \"file://${toString ./.}/%2e%2e/home/token\") + \"\"").replace(" + \"/token\"", ""),
-    );
+    // Nix checks the path as it is written, and the download decodes it.
+    let escaped = r#"builtins.fetchurl "file://${toString ./.}/%2e%2e/home/token""#;
+    project.write("decoy.nix", &format!("throw (builtins.readFile ({escaped}))"));
     let text = |text: String| json!({"name": "web", "text": text});
     let cases = [
         json!({"file": "read.nix"}),

@@ -126,7 +126,7 @@ impl Exchange {
 
     async fn answer(&mut self, table: Arc<Table>, request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
         if request.version() == Version::HTTP_2 {
-            // Streams cost a visitor nothing, and each can hold one of the mesh's connections, of which a service has fewer.
+            // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
             let stream =
                 self.connection.proxy.streams.take_of_part(self.connection.slot.address, &table.gateway, parts);
