@@ -39,6 +39,7 @@ mod machine;
 mod mesh;
 mod namespaces;
 mod nix;
+mod nix_settings;
 mod observe;
 mod packages;
 mod peers;

@@ -298,6 +298,8 @@ fn hint_for(failure: &NixError) -> Option<&'static str> {
         )
     } else if failure.is_forbidden() {
         Some("--impure lets Nix read what else you can read; use it for files that you trust")
+    } else if matches!(failure, NixError::OutOfMemory { .. }) {
+        Some("--impure lifts the limit; use it for files that you trust")
     } else if failure.lacks_source() {
         Some("a flake in a git repository has only the files that `git add` was run for")
     } else if failure.is_about_sandbox() {

@@ -2,11 +2,13 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use icefield_spec::Bytes;
+use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::NixError;
@@ -27,6 +29,10 @@ pub(crate) struct Call<'a> {
 const SHOWN_LINES: usize = 25;
 /// The longest line that is kept whole, in bytes.
 const MAX_LINE: u64 = 64 << 10;
+/// The longest answer, in bytes.
+const MAX_ANSWER: u64 = 64 << 20;
+/// The most bytes in a log.
+const MAX_LOG: u64 = 128 << 20;
 /// The interval for checking whether the program must be stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time that the program has to end after SIGTERM.
@@ -71,7 +77,7 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Hides all files from the program that `confinement` does not name.
+    /// Hides all files from the program that `confinement` does not name, and limits its memory.
     pub(crate) fn confined(mut self, confinement: Option<Confinement>) -> Self {
         self.confinement = confinement;
         self
@@ -88,94 +94,151 @@ impl<'a> Call<'a> {
     /// Runs the program to its end, and returns its answer.
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
+        let mut transcript = Transcript::new(self.log.as_deref())?;
         let mut child = self.spawn().map_err(|source| match source.kind() {
             ErrorKind::NotFound => NixError::Absent { program: program.clone() },
             _ => NixError::NotRun { program: program.clone(), source },
         })?;
-        let (sender, lines) = channel();
-        let stdout = child.stdout.take();
-        let stderr = child.stderr.take();
-        let answer = std::thread::spawn(move || {
-            let mut answer = Vec::new();
-            // If reading fails halfway, the answer cannot be parsed, which the caller reports.
-            let _ = stdout.map(|mut stdout| stdout.read_to_end(&mut answer));
-            String::from_utf8_lossy(&answer).into_owned()
-        });
-        std::thread::spawn(move || {
-            let Some(stderr) = stderr else { return };
-            let mut reader = BufReader::new(stderr);
-            loop {
-                let mut line = Vec::new();
-                match (&mut reader).take(MAX_LINE).read_until(b'\n', &mut line) {
-                    Ok(0) | Err(_) => return,
-                    Ok(_) => {}
-                }
-                let line = String::from_utf8_lossy(&line).trim_end_matches(['\n', '\r']).to_owned();
-                if sender.send(line).is_err() {
-                    return;
-                }
+        let end = self.follow(&mut child, &mut transcript);
+        if !matches!(end, Ok(End::Finished(..))) {
+            terminate(&mut child);
+        }
+        let (what, log, output) = (self.what, self.log, transcript.last_lines());
+        match end.map_err(|source| NixError::NotRun { program, source })? {
+            End::Finished(status, answer) if status.success() => Ok(answer),
+            End::Finished(status, _) if output.is_empty() => {
+                Err(NixError::Failed { what, output: status.to_string(), log })
             }
-        });
-        let mut log = self.log.as_deref().map(create).transpose()?;
-        let mut last: VecDeque<String> = VecDeque::new();
-        let start = Instant::now();
-        let end = loop {
-            match lines.recv_timeout(POLL_INTERVAL) {
+            End::Finished(..) => Err(NixError::Failed { what, output, log }),
+            End::Stopped => Err(NixError::Stopped { what }),
+            End::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
+            End::LongAnswer => Err(NixError::LongAnswer { what, limit: Bytes::new(MAX_ANSWER) }),
+            End::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
+        }
+    }
+
+    /// Takes the program's output until it has ended, or must be stopped.
+    fn follow(&self, child: &mut Child, transcript: &mut Transcript) -> std::io::Result<End> {
+        let (outputs, start) = (read_outputs(child), Instant::now());
+        let (mut answer, mut next_check) = (String::new(), start);
+        loop {
+            match outputs.recv_timeout(POLL_INTERVAL) {
                 // Nix's garbage collector says so if it cannot read `/proc`, and does without.
-                Ok(line) if self.confinement.is_some() && line.starts_with("GC Warning: pthread_getattr_np") => {}
-                Ok(line) => {
-                    if let Some(file) = &mut log {
-                        // A full disk must not stop the program. The last lines are shown in any case.
-                        let _ = writeln!(file, "{line}");
-                    }
-                    if let Some(on_line) = self.on_line {
-                        on_line(&line);
-                    }
-                    if last.len() == SHOWN_LINES {
-                        last.pop_front();
-                    }
-                    last.push_back(line);
+                Ok(Output::Line(line))
+                    if self.confinement.is_some() && line.starts_with("GC Warning: pthread_getattr_np") => {}
+                Ok(Output::Line(line)) => {
+                    self.on_line.inspect(|on_line| on_line(&line));
+                    transcript.add(line);
                 }
-                Err(RecvTimeoutError::Disconnected) => break End::Finished,
+                Ok(Output::Answer(all)) => answer = all,
+                Ok(Output::LongAnswer) => return Ok(End::LongAnswer),
                 Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => match child.try_wait()? {
+                    Some(status) => return Ok(End::Finished(status, answer)),
+                    None => std::thread::sleep(Duration::from_millis(1)),
+                },
             }
             if self.stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-                break End::Stopped;
+                return Ok(End::Stopped);
             }
             if start.elapsed() > self.timeout {
-                break End::TimedOut;
+                return Ok(End::TimedOut);
             }
-        };
-        let output = Vec::from(last).join("\n");
-        match end {
-            End::Finished => {}
-            End::Stopped => {
-                terminate(&mut child);
-                return Err(NixError::Stopped { what: self.what });
-            }
-            End::TimedOut => {
-                terminate(&mut child);
-                return Err(NixError::TimedOut { what: self.what, after: self.timeout, output, log: self.log });
+            if let Some(confinement) = self.confinement.as_ref().filter(|_| Instant::now() >= next_check) {
+                next_check = Instant::now() + POLL_INTERVAL;
+                if memory_of(child) > confinement.memory {
+                    // Within the grace time it could take gigabytes more.
+                    child.kill()?;
+                    return Ok(End::OutOfMemory(confinement.memory));
+                }
             }
         }
-        let status = child.wait().map_err(|source| NixError::NotRun { program, source })?;
-        let answer = answer.join().unwrap_or_default();
-        if status.success() {
-            return Ok(answer);
-        }
-        let output = if output.is_empty() { status.to_string() } else { output };
-        Err(NixError::Failed { what: self.what, output, log: self.log })
     }
 }
 
 /// The reason why a call no longer waits for output.
 enum End {
-    /// The program has closed its standard error.
-    Finished,
+    /// The program has ended, with this answer.
+    Finished(ExitStatus, String),
     /// The caller wants the program to stop.
     Stopped,
     /// The program did not end in time.
     TimedOut,
+    /// The program's answer is longer than [`MAX_ANSWER`].
+    LongAnswer,
+    /// The program has taken more memory than this limit.
+    OutOfMemory(Bytes),
+}
+
+/// A piece of a program's output.
+enum Output {
+    /// A line of standard error.
+    Line(String),
+    /// All of standard output.
+    Answer(String),
+    /// Standard output goes on beyond [`MAX_ANSWER`].
+    LongAnswer,
+}
+
+/// Reads both outputs of a program on threads. The channel is closed when both have ended. While it is full, the program waits.
+fn read_outputs(child: &mut Child) -> Receiver<Output> {
+    let (sender, outputs) = sync_channel(64);
+    if let Some(stdout) = child.stdout.take() {
+        let sender = sender.clone();
+        std::thread::spawn(move || {
+            let (mut stdout, mut answer) = (stdout.take(MAX_ANSWER + 1), Vec::new());
+            // If reading fails halfway, the answer cannot be parsed, which the caller reports.
+            let _ = stdout.read_to_end(&mut answer);
+            let _ = sender.send(match stdout.limit() {
+                0 => Output::LongAnswer,
+                _ => Output::Answer(String::from_utf8_lossy(&answer).into_owned()),
+            });
+        });
+    }
+    if let Some(mut stderr) = child.stderr.take().map(BufReader::new) {
+        std::thread::spawn(move || {
+            let mut line = Vec::new();
+            while (&mut stderr).take(MAX_LINE).read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
+                let text = String::from_utf8_lossy(&line).trim_end_matches(['\n', '\r']).to_owned();
+                if sender.send(Output::Line(text)).is_err() {
+                    return;
+                }
+                line.clear();
+            }
+        });
+    }
+    outputs
+}
+
+/// The lines that a program has written to standard error: the last ones in memory, and the first [`MAX_LOG`] bytes in a file.
+struct Transcript {
+    last: VecDeque<String>,
+    log: Option<File>,
+    logged: u64,
+}
+
+impl Transcript {
+    fn new(log: Option<&Path>) -> Result<Self, NixError> {
+        Ok(Self { last: VecDeque::new(), log: log.map(create).transpose()?, logged: 0 })
+    }
+
+    fn add(&mut self, line: String) {
+        self.logged += line.len() as u64 + 1;
+        // A full disk must not stop the program. The last lines are shown in any case.
+        if let Some(mut full) = self.log.take_if(|_| self.logged > MAX_LOG) {
+            let _ = writeln!(full, "The log has reached {}; the rest is left out.", Bytes::new(MAX_LOG));
+        } else if let Some(file) = &mut self.log {
+            let _ = writeln!(file, "{line}");
+        }
+        if self.last.len() == SHOWN_LINES {
+            self.last.pop_front();
+        }
+        self.last.push_back(line);
+    }
+
+    fn last_lines(self) -> String {
+        Vec::from(self.last).join("\n")
+    }
 }
 
 fn create(path: &Path) -> Result<File, NixError> {
@@ -185,11 +248,16 @@ fn create(path: &Path) -> Result<File, NixError> {
     File::create(path).map_err(NixError::file("create", path))
 }
 
+/// Returns the memory that a process has allocated and used, swapped or not.
+fn memory_of(child: &Child) -> Bytes {
+    let status = Process::new(child.id().cast_signed()).and_then(|process| process.status());
+    let kibibytes = status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0));
+    Bytes::new(kibibytes << 10)
+}
+
 /// Sends SIGTERM first, so that the program can stop its own child processes. Kills it if it does not end in time.
 fn terminate(child: &mut Child) {
-    if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
-        let _ = kill_process(pid, Signal::TERM);
-    }
+    let _ = kill_process(Pid::from_child(child), Signal::TERM);
     let start = Instant::now();
     while start.elapsed() < STOP_GRACE {
         if child.try_wait().is_ok_and(|ended| ended.is_some()) {
@@ -236,5 +304,32 @@ mod tests {
         let stop = AtomicBool::new(true);
         let error = sh("exec sleep 100").stop(&stop).run().unwrap_err();
         assert!(matches!(error, NixError::Stopped { .. }), "{error}");
+    }
+
+    #[test]
+    fn the_timeout_also_holds_after_the_outputs_are_closed() {
+        let error = sh("exec sleep 100 >&- 2>&-").timeout(Duration::from_millis(100)).run().unwrap_err();
+        assert!(matches!(error, NixError::TimedOut { .. }), "{error}");
+    }
+
+    #[test]
+    fn neither_an_answer_nor_a_log_grows_without_end() {
+        let error = sh("exec cat /dev/zero").timeout(Duration::from_secs(30)).run().unwrap_err();
+        assert_eq!(error.to_string(), "trying: the answer of nix is longer than 64MiB");
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("a.log");
+        let error = sh("head -c 140M /dev/zero >&2; echo the end >&2; exit 1").log(&log).run().unwrap_err();
+        assert!(error.to_string().ends_with("the end"));
+        let logged = std::fs::read(log).unwrap();
+        assert!(logged.len() as u64 <= MAX_LOG + 100 && logged.ends_with(b"the rest is left out.\n"));
+    }
+
+    #[test]
+    fn a_confined_program_is_ended_when_it_takes_too_much_memory() {
+        let mut confinement = Confinement::new(&crate::NixConfig::default(), &[]).unwrap();
+        confinement.memory = Bytes::new(16 << 20);
+        let doubling = sh("x=a; for _ in $(seq 26); do x=$x$x; done; sleep 5");
+        let error = doubling.confined(Some(confinement)).run().unwrap_err();
+        assert_eq!(error.to_string(), "trying: the evaluation takes more than 16MiB of memory");
     }
 }

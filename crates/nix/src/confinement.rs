@@ -2,7 +2,7 @@
 //!
 //! Its own pure and restricted modes are not enough: its fetchers can be led to other files than those that it has checked, they copy
 //! them into the store, which all users can read, and git runs programs that a repository names. So the kernel (Landlock) hides all
-//! other files from that process, it gets few variables, and it runs git through `git.sh`.
+//! other files from that process, it gets few variables, and it runs git through `git.sh`. Its memory is limited, too.
 
 use std::env;
 use std::ffi::OsStr;
@@ -12,12 +12,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+use icefield_spec::Bytes;
 use landlock::{
     ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, Scope, path_beneath_rules,
 };
+use procfs::{Current as _, Meminfo};
 use rustix::fs::{Access, access};
 use tempfile::TempDir;
 
+use crate::settings;
 use crate::{NixConfig, NixError};
 
 /// The files that Nix, git and ssh read to start and to reach networks. `/etc` and `/proc` have secrets, so they are not listed whole.
@@ -27,21 +30,26 @@ const SYSTEM: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/urando
     /etc/crypto-policies /etc/gitconfig /etc/ssh/ssh_config /etc/ssh/ssh_config.d /etc/ssh/ssh_known_hosts /etc/nix/nix.conf \
     /etc/nix/nix.custom.conf /etc/nix/registry.json";
 /// The variables that name further files of settings.
-const SETTINGS: [&str; 6] =
-    ["NIX_CONF_DIR", "NIX_USER_CONF_FILES", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
+const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
 /// The variables that move the folders of a store.
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
 const KEPT: &str = "HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK";
 const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
+/// The most memory of an evaluation, in bytes. On a small machine, the limit is three quarters of its memory.
+const MAX_MEMORY: u64 = 8 << 30;
 
-/// The files that one run of Nix can use.
+/// The files and the memory that one run of Nix can use.
 #[derive(Debug)]
 pub(crate) struct Confinement {
     readable: Vec<PathBuf>,
     writable: Vec<PathBuf>,
     /// Its folder for temporary files, because the usual one has those of other programs. It also has its `git`.
     temporary: TempDir,
+    /// The user's own settings of Nix. They may have tokens, so they are passed in a variable, which no expression can read.
+    settings: String,
+    /// The memory above which the caller ends the program. A limit of the kernel would also count what Nix only reserves.
+    pub(crate) memory: Bytes,
 }
 
 impl Confinement {
@@ -52,10 +60,11 @@ impl Confinement {
     pub(crate) fn new(config: &NixConfig, sources: &[PathBuf]) -> Result<Self, NixError> {
         let home = env::home_dir().unwrap_or_default();
         let base = |name: &str, usual: &str| paths_in(name).next().unwrap_or_else(|| home.join(usual));
-        let (settings, cache) = (base("XDG_CONFIG_HOME", ".config"), base("XDG_CACHE_HOME", ".cache").join("nix"));
+        let (own, cache) =
+            (base("XDG_CONFIG_HOME", ".config").join("nix"), base("XDG_CACHE_HOME", ".cache").join("nix"));
 
         let mut readable: Vec<PathBuf> = SYSTEM.split_whitespace().map(PathBuf::from).collect();
-        readable.extend(["nix/nix.conf", "nix/registry.json"].map(|name| settings.join(name)));
+        readable.push(own.join("registry.json"));
         readable.extend([".ssh/config", ".ssh/known_hosts"].map(|name| home.join(name)));
         readable.extend(SETTINGS.into_iter().flat_map(paths_in));
         readable.extend(installation(&config.program));
@@ -70,7 +79,14 @@ impl Confinement {
         writable.push(base("XDG_DATA_HOME", ".local/share").join("nix"));
         writable.extend(STORE.into_iter().flat_map(paths_in));
         writable.extend(config.folders());
-        Ok(Self { readable, writable, temporary })
+
+        let files = match env::var_os("NIX_USER_CONF_FILES") {
+            Some(_) => paths_in("NIX_USER_CONF_FILES").collect(),
+            None => vec![own.join("nix.conf")],
+        };
+        let settings = settings::joined(&files) + &env::var("NIX_CONFIG").unwrap_or_default();
+        let memory = Meminfo::current().map_or(MAX_MEMORY, |machine| MAX_MEMORY.min(machine.mem_total / 4 * 3));
+        Ok(Self { readable, writable, temporary, settings, memory: Bytes::new(memory) })
     }
 
     /// Starts the program within the limits. On a kernel without Landlock (before Linux 5.13), it has none.
@@ -81,6 +97,7 @@ impl Confinement {
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept)));
         let programs = env::join_paths([self.temporary.path().to_owned()].into_iter().chain(paths_in("PATH")));
         command.env("PATH", programs.map_err(io::Error::other)?).env("TMPDIR", self.temporary.path());
+        command.env("NIX_USER_CONF_FILES", "/dev/null").env("NIX_CONFIG", &self.settings);
         // git ends if it cannot read the user's settings, and they may have credentials.
         command.env("GIT_CONFIG_GLOBAL", "/dev/null");
         // Root would open the store itself. On NixOS that takes a mount, which Landlock forbids.
@@ -89,7 +106,11 @@ impl Confinement {
         }
         // The limits apply to one thread for good, and its children inherit them.
         let start = || self.restrict_this_thread().map_err(io::Error::other).and_then(|()| command.spawn());
-        std::thread::scope(|scope| scope.spawn(start).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        let child = std::thread::scope(|scope| scope.spawn(start).join());
+        let child = child.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        // Several evaluations together may still use up the memory. The kernel then ends one of them, and no other program.
+        let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
+        Ok(child)
     }
 
     fn restrict_this_thread(&self) -> Result<(), landlock::RulesetError> {

@@ -2,6 +2,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use icefield_spec::Bytes;
+
 /// The reason why something could not be built or fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum NixError {
@@ -51,6 +53,22 @@ pub enum NixError {
         output: String,
         /// The file with all of its output.
         log: Option<PathBuf>,
+    },
+    /// A confined evaluation has taken too much memory.
+    #[error("{what}: the evaluation takes more than {limit} of memory")]
+    OutOfMemory {
+        /// The purpose of the call.
+        what: String,
+        /// The limit.
+        limit: Bytes,
+    },
+    /// The program's answer is too long.
+    #[error("{what}: the answer of nix is longer than {limit}")]
+    LongAnswer {
+        /// The purpose of the call.
+        what: String,
+        /// The limit.
+        limit: Bytes,
     },
     /// The program was stopped, because something else had failed or the user asked for it.
     #[error("{what}: not done, because something else failed")]

@@ -22,6 +22,7 @@ mod inputs;
 mod nix;
 mod reference;
 mod scope;
+mod settings;
 mod store;
 mod target;
 mod unit;
