@@ -94,6 +94,15 @@ fn only_our_own_objects_are_changed_and_pruned_with_kubernetes() {
     let copied = json!({ "metadata": { "name": "copied", "labels": { "icefield.dev/declaration": "small" } } });
     api.ok("POST", &format!("{namespace}/configmaps"), &copied);
     assert_has(&lab.expect(1, "apply --yes"), &["ServiceAccount small/web exists", "--take-over"]);
+    let (deployments, labels) = ("/apis/apps/v1/namespaces/small/deployments", json!({ "app": "web" }));
+    let pod = json!({ "metadata": { "labels": labels }, "spec": { "containers": [{ "name": "a", "image": "a" }] } });
+    let spec = json!({ "replicas": 0, "selector": { "matchLabels": labels }, "template": pod });
+    api.ok("POST", deployments, &json!({ "metadata": { "name": "web" }, "spec": spec }));
+    assert_has(
+        &lab.expect(1, "apply --yes --take-over"),
+        &["by other labels", "kubectl -n small delete deployment web"],
+    );
+    api.ok("DELETE", &format!("{deployments}/web"), &Value::Null);
     lab.expect(0, "apply --yes --take-over");
 
     // The autoscaler's number stays, and a field that somebody has changed is put back.

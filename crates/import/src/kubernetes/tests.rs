@@ -38,6 +38,15 @@ fn the_ten_sets_become_valid_declarations_that_can_go_back() {
 }
 
 #[test]
+fn the_pause_before_a_stop_is_taken_out_of_the_grace_period() {
+    let container = "{image: a, lifecycle: {preStop: {exec: {command: [sleep, '15']}}}}";
+    let pod = format!("{{spec: {{terminationGracePeriodSeconds: 60, containers: [{container}]}}}}");
+    let deployment = format!("{{kind: Deployment, metadata: {{name: a}}, spec: {{template: {pod}}}}}");
+    let declaration = convert(&[deployment], "a", None).unwrap().declaration;
+    assert!(declaration.contains(r#"drain = "15s""#) && declaration.contains(r#"stop_grace = "45s""#), "{declaration}");
+}
+
+#[test]
 fn references_that_double_a_value_end() {
     let variables: String = (1..200).map(|n| format!("{{name: V{n}, value: '$(V{0})$(V{0})'}},", n - 1)).collect();
     let pod = format!(

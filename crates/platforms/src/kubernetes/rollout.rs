@@ -185,15 +185,20 @@ impl Record {
             time.get() == 0 || now.saturating_sub(self.since).saturating_mul(1000) > time.get().cast_signed()
         };
         let is_late = has_passed(self.policy.update.deadline);
-        let is_tidy = next.is_none() && *is_pinned;
+        // Deleted pods get no requests, but those on a dead node never end. So they hold up a step only until the deadline.
+        let is_cleared = next.is_none() || self.trial.is_none() && is_late;
+        let is_tidy = is_cleared && *is_pinned;
         match self.phase {
             Phase::Trying | Phase::Holding | Phase::Switched if self.policy.is_off() => {
                 (self.trial, self.pin) = (None, None);
                 self.enter(Phase::Rolling, *now);
             }
-            Phase::Waiting if !may_start || next.is_some() => {}
+            Phase::Waiting if !may_start || !is_cleared => {}
             Phase::Waiting => self.begin(main, is_late, *now),
             Phase::Trying if trial.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Holding, *now),
+            Phase::Trying if is_late && next.is_some() && trial.is_none() => {
+                self.fail("the pods of the last trial do not end, so the next one cannot start", *now);
+            }
             Phase::Trying => self.watch(trial.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
             Phase::Holding | Phase::Switched if !trial.is_some_and(ReplicaCounts::is_complete) => {
                 self.fail("a replica on trial is no longer healthy", *now);

@@ -46,6 +46,8 @@ struct ModelCluster {
     record: Record,
     main: ModelDeployment,
     next: Option<ModelDeployment>,
+    /// True if the pods on trial never end, as on a dead node.
+    is_stuck: bool,
     now: i64,
 }
 
@@ -60,7 +62,7 @@ impl ModelCluster {
     fn running(kind: Strategy) -> Self {
         let (object, policy) = declared("first", kind);
         let record = Record::start(object, policy, None, 0);
-        let mut cluster = Self { kind, record, main: ModelDeployment::default(), next: None, now: 0 };
+        let mut cluster = Self { kind, record, main: ModelDeployment::default(), next: None, is_stuck: false, now: 0 };
         cluster.settle(|_| {});
         assert_eq!(cluster.record.phase, Phase::Done);
         cluster
@@ -75,6 +77,7 @@ impl ModelCluster {
         let live = self.record.main(None);
         self.main.follow(&live);
         match self.record.next(&live) {
+            _ if self.is_stuck => {}
             Some(next) => self.next.get_or_insert_default().follow(&next),
             None => self.next = None,
         }
@@ -122,6 +125,26 @@ fn a_bad_canary_touches_no_other_replica() {
     // The same file again changes nothing.
     cluster.apply("bad");
     assert_eq!(cluster.record.phase, Phase::RolledBack);
+}
+
+#[test]
+fn pods_on_trial_that_never_end_hold_up_nothing_for_ever() {
+    let mut cluster = ModelCluster::running(CANARY);
+    cluster.apply("bad");
+    while cluster.next.is_none() {
+        cluster.tick();
+    }
+    cluster.is_stuck = true;
+    cluster.settle(|_| {});
+    assert_eq!(cluster.record.phase, Phase::RolledBack);
+    cluster.apply("second");
+    cluster.settle(|cluster| assert_eq!(cluster.main.pods, ["first"; 3]));
+    assert_eq!(cluster.record.phase, Phase::RolledBack);
+    assert!(cluster.record.reason.contains("the last trial"), "{}", cluster.record.reason);
+    cluster.kind = Strategy::Rolling;
+    cluster.apply("third");
+    cluster.settle(|_| {});
+    assert_eq!((cluster.record.phase, cluster.serving()), (Phase::Done, vec!["third"; 3]));
 }
 
 #[test]
