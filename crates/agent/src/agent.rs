@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use crate::accounts::Accounts;
 use crate::activation::Activation;
 use crate::agent_loop::{AgentLoop, Alarms, Listeners};
+use crate::api::defer_accept;
 use crate::data::{Home, access};
 use crate::discovery::Discovery;
 use crate::driver::{DriverHost, Drivers};
@@ -66,7 +67,8 @@ impl Agent {
             *path = access::path_for_services(path);
         }
         let listener = bind(&home, config.listen).await?;
-        let api = listener.local_addr().map_err(|source| AgentError::Listen { address: config.listen, source })?;
+        let api = defer_accept(&listener).and_then(|()| listener.local_addr());
+        let api = api.map_err(|source| AgentError::Listen { address: config.listen, source })?;
         let mut dns = None;
         let mut discovery = None;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {

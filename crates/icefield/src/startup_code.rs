@@ -1,7 +1,8 @@
 //! The release of code that a long-running process needed only to start.
 //!
 //! An agent shares its program file with servers and all commands. The kernel maps at least 64 KiB of the file around each
-//! instruction that runs, so after the start, most of an agent's resident memory is code that it will not run again.
+//! instruction that runs, so after the start, most of an agent's resident memory is code that it will not run again. The loader
+//! has also read megabytes of relocations.
 
 use std::ffi::c_void;
 use std::io;
@@ -13,8 +14,8 @@ use rustix::mm::{Advice, madvise};
 /// The time in which an agent usually has joined, got its plan and started its replicas.
 const STARTUP: Duration = Duration::from_secs(10);
 
-/// Unmaps the pages of the program's code once, when the start is over. They stay in the page cache until the kernel needs the
-/// memory, and those that run again are mapped again.
+/// Unmaps the pages of the program's code and constants once, when the start is over. They stay in the page cache until the kernel needs the
+/// memory, and those that are needed again are mapped again.
 pub(crate) async fn release_later() {
     tokio::time::sleep(STARTUP).await;
     if let Err(error) = release() {
@@ -24,20 +25,25 @@ pub(crate) async fn release_later() {
 
 #[expect(unsafe_code, reason = "no library offers this call for memory that it has not mapped itself")]
 fn release() -> io::Result<()> {
-    let maps = Process::myself().and_then(|process| process.maps()).map_err(io::Error::other)?;
-    let (start, end) = maps.into_iter().find(is_own_code).ok_or(io::ErrorKind::NotFound)?.address;
-    // SAFETY: the range is a read-only mapping of the program's file, which lasts as long as the process. Code has no
-    // relocations, so the kernel reads the same bytes from the file again.
-    unsafe { madvise(start as *mut c_void, (end - start) as usize, Advice::LinuxDontNeed) }?;
+    for MemoryMap { address: (start, end), .. } in unchanged_parts()? {
+        // SAFETY: the range is a read-only mapping of the program's file, which lasts as long as the process. None of its pages was
+        // written to, so the kernel reads the same bytes from the file again.
+        unsafe { madvise(start as *mut c_void, (end - start) as usize, Advice::LinuxDontNeed) }?;
+    }
     Ok(())
 }
 
-/// Returns true if `map` is a read-only mapping of a file and contains this program's code.
-fn is_own_code(map: &MemoryMap) -> bool {
-    let (start, end) = map.address;
-    (start..end).contains(&(release as *const () as u64))
-        && map.perms == MMPermissions::READ | MMPermissions::EXECUTE | MMPermissions::PRIVATE
-        && matches!(map.pathname, MMapPath::Path(_))
+/// Returns the read-only mappings of the program's file that have no relocations: its code, and its constants with the loader's tables.
+fn unchanged_parts() -> io::Result<Vec<MemoryMap>> {
+    let maps = Process::myself().and_then(|process| process.smaps()).map_err(io::Error::other)?;
+    let code = maps.iter().find(|map| (map.address.0..map.address.1).contains(&(release as *const () as u64)));
+    let file = code.map(|code| code.pathname.clone()).filter(|name| matches!(name, MMapPath::Path(_)));
+    let file = file.ok_or(io::ErrorKind::NotFound)?;
+    let is_unchanged = |map: &MemoryMap| {
+        !map.perms.contains(MMPermissions::WRITE)
+            && ["Anonymous", "Swap"].iter().all(|written| map.extension.map.get(*written) == Some(&0))
+    };
+    Ok(maps.into_iter().filter(|map| map.pathname == file && is_unchanged(map)).collect())
 }
 
 #[cfg(test)]
@@ -46,8 +52,7 @@ mod tests {
     use crate::cli::Cli;
 
     fn resident_code() -> u64 {
-        let maps = Process::myself().unwrap().smaps().unwrap();
-        maps.into_iter().find(is_own_code).unwrap().extension.map["Rss"]
+        unchanged_parts().unwrap().iter().map(|map| map.extension.map["Rss"]).sum()
     }
 
     #[test]
