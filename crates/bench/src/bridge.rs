@@ -1,16 +1,17 @@
 //! The bridge beside the scheduler of Kubernetes alone, on a real API server with simulated nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_kubelab::ControlPlane;
-use icefield_placement::{Assignment, Demand, Host, Placement, ReplicaId};
+use icefield_placement::{Assignment, Demand, Host, Placement, ReplicaId, Unplaced};
 use icefield_platforms::kubernetes::{Options, compile, keys, quantity};
-use icefield_spec::{Name, ReplicaIndex, ResolvedSpec, Spec};
+use icefield_spec::{Name, Prefer, ReplicaIndex, ResolvedSpec, Spec};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -25,7 +26,7 @@ const FLEET: &str = r#"
 cluster("bench")
 for n in range(var("nodes", default = 500)):
     labels = {"zone": "z%d" % (n // 10 % 5), "rack": "r%d" % (n // 10), "disk": "ssd" if n % 3 == 0 else "hdd"}
-    node("n%d" % n, cpu = 8 if n % 4 == 0 else 2, memory = "32GiB" if n % 4 == 0 else "8GiB", labels = labels)
+    node("n%d" % n, cpu = var("large", default = 8) if n % 4 == 0 else 2, memory = "32GiB" if n % 4 == 0 else "8GiB", labels = labels)
 for n in range(var("services", default = 100)):
     service("s%d" % n,
         run = container("app:1"),
@@ -41,6 +42,8 @@ for n in range(var("services", default = 100)):
     )
 "#;
 
+const BOUND_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName!%3D";
+
 #[derive(Debug, Args)]
 pub(crate) struct BridgeArguments {
     /// Number of nodes
@@ -52,6 +55,9 @@ pub(crate) struct BridgeArguments {
     /// The most replicas of a service; the least is 2
     #[arg(long, default_value_t = 18, value_parser = clap::value_parser!(u32).range(2..))]
     most_replicas: u32,
+    /// The cores of every fourth node; the others have 2. With fewer, the fleet is fuller
+    #[arg(long, default_value_t = 8)]
+    large_cores: u32,
     /// Number of turns
     #[arg(long, default_value_t = 3)]
     runs: usize,
@@ -64,6 +70,8 @@ pub(crate) struct BridgeArguments {
 pub(crate) struct BridgeFigures {
     manifests: TimeStatistics,
     pods: u64,
+    /// The share of the fleet's cores that the pods ask for.
+    load: f64,
     /// The points that no layout avoids.
     least_cost: u64,
     stock: Vec<SchedulingRun>,
@@ -74,8 +82,11 @@ pub(crate) struct BridgeFigures {
 pub(crate) struct SchedulingRun {
     /// The time from the start of the programs until the last binding.
     pub(crate) seconds: f64,
+    /// The pods that have a node in the end.
     bound: usize,
-    /// The points for replicas that share a domain, and for preferences that are not met.
+    /// The pods that had one, and were evicted. Nothing replaces them.
+    evicted: usize,
+    /// The points for replicas that share a domain, and for preferences that are not met. See [`cost`] for pods without a node.
     cost: u64,
     violations: u64,
 }
@@ -93,8 +104,9 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
         icefield(format!("compile --target kubernetes --out out-{round} -Dservices=1000"))?;
         times.push(start.elapsed());
     }
-    let BridgeArguments { nodes, services, most_replicas, .. } = arguments;
-    let spec = icefield(format!("check --json -Dnodes={nodes} -Dservices={services} -Dmost={most_replicas}"))?;
+    let BridgeArguments { nodes, services, most_replicas, large_cores, .. } = arguments;
+    let variables = format!("-Dnodes={nodes} -Dservices={services} -Dmost={most_replicas} -Dlarge={large_cores}");
+    let spec = icefield(format!("check --json {variables}"))?;
     let spec = serde_json::from_slice::<Spec>(&spec)?.resolve();
     let (mut stock, mut bridge) = (Vec::new(), Vec::new());
     for _ in 0..arguments.runs {
@@ -104,10 +116,16 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
     Ok(BridgeFigures {
         manifests: TimeStatistics::new(Duration::from_secs(1), times),
         pods: spec.replica_count(),
+        load: load(&spec),
         least_cost: least_cost(&spec),
         stock,
         bridge,
     })
+}
+
+fn load(spec: &Spec) -> f64 {
+    let asked: u64 = spec.services.values().map(|own| own.unit.cpu.millis() * u64::from(own.replicas)).sum();
+    asked as f64 / spec.fleet().map(|node| node.machine.cpu.millis()).sum::<u64>() as f64
 }
 
 /// Returns a lower bound of [`cost`]: replicas must share zones if there are more than five, and racks if they outnumber those that
@@ -156,6 +174,8 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
                     let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": object.id().name, "uid": object.id().name, "controller": true });
                     pod["metadata"]["ownerReferences"] = json!([owner]);
                     pod["spec"]["schedulingGates"] = json!(is_gated.then(|| [json!({ "name": keys::PLACEMENT })]));
+                    // No kubelet would confirm the end of an evicted pod.
+                    pod["spec"]["terminationGracePeriodSeconds"] = 0.into();
                     api.ok("POST", "/api/v1/namespaces/bench/pods", &pod)
                 })
                 .collect(),
@@ -177,21 +197,25 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
             .env("KUBECONFIG", plane.kubeconfig())
             .output()?;
     }
-    let (start, mut seconds, mut placement) = (Instant::now(), 0.0, Placement::default());
+    let (start, mut seconds, mut bound) = (Instant::now(), 0.0, BTreeSet::new());
     plane.start_scheduler(&format!("--kube-api-qps={qps} --kube-api-burst={}", 2 * qps));
     bridge.into_iter().for_each(|bridge| plane.run(&format!("{bridge} run --listen {address}")));
-    plane.admin.watch("/api/v1/pods?fieldSelector=spec.nodeName!%3D", |pod| {
-        let (service, index) =
-            pod["metadata"]["name"].as_str().and_then(|name| name.rsplit_once('-')).unwrap_or_default();
-        if let (Ok(service), Ok(index), Some(Ok(node))) =
-            (service.parse(), index.parse::<ReplicaIndex>(), pod["spec"]["nodeName"].as_str().map(Name::new))
-        {
-            let revision = spec.services[&service].revision();
-            placement.insert(ReplicaId::new(service, index), Assignment { node, revision, ports: BTreeMap::new() });
+    plane.admin.watch(BOUND_PODS, |pod| {
+        if binding(pod).is_some_and(|(replica, _)| bound.insert(replica)) {
             seconds = start.elapsed().as_secs_f64();
         }
-        placement.len() as u64 == spec.replica_count()
+        bound.len() as u64 == spec.replica_count()
     });
+    // The scheduler may have evicted pods for those of a higher priority.
+    let mut placement = Placement::default();
+    for (replica, node) in plane.admin.list(BOUND_PODS).iter().filter_map(binding) {
+        let revision = spec.services[&replica.service].revision();
+        placement.insert(replica, Assignment { node, revision, ports: BTreeMap::new() });
+    }
+    let unplaced: Vec<_> = replicas(spec)
+        .filter(|replica| placement.get(replica).is_none())
+        .map(|replica| Unplaced { replica, reasons: Arc::default() })
+        .collect();
     let hosts: BTreeMap<Name, Host> = spec.fleet().map(|node| (node.name.clone(), Host::ready(&node))).collect();
     // Pods have networks of their own, and nodes no drivers.
     let demand = |service| vec![Demand { ports: BTreeMap::new(), driver: None, ..Demand::whole(service) }];
@@ -201,31 +225,55 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
         services: &services,
         quotas: &BTreeMap::new(),
         placement: &placement,
-        unplaced: &[],
+        unplaced: &unplaced,
         cold: true,
     };
     Ok(SchedulingRun {
         seconds,
         bound: placement.len(),
+        evicted: bound.len().saturating_sub(placement.len()),
         cost: cost(spec, &hosts, &placement),
         violations: checker::check(&case).count,
     })
 }
 
-/// Adds up the points of a layout as docs/placement.md defines them, without the engine's code.
+/// Returns the replica and the node of a pod that has one.
+fn binding(pod: &Value) -> Option<(ReplicaId, Name)> {
+    let (service, index) = pod["metadata"]["name"].as_str()?.rsplit_once('-')?;
+    let replica = ReplicaId::new(service.parse().ok()?, index.parse().ok()?);
+    Some((replica, pod["spec"]["nodeName"].as_str()?.parse().ok()?))
+}
+
+fn replicas(spec: &Spec) -> impl Iterator<Item = ReplicaId> {
+    spec.services.iter().flat_map(|(name, service)| {
+        ReplicaIndex::all().take(service.replicas as usize).map(|index| ReplicaId::new(name.clone(), index))
+    })
+}
+
+/// Adds up the points of a layout as `icefield_placement` defines them, without the engine's code.
+///
+/// A pod without a node costs what it would in the worst place: as if it shared every domain with all replicas of its service, and met
+/// no preference. At a lower price, leaving pods out could make a layout cheaper.
 fn cost(spec: &Spec, hosts: &BTreeMap<Name, Host>, placement: &Placement) -> u64 {
     let mut points = 0;
     for (name, service) in &spec.services {
+        let (rules, mut placed) = (&service.rules, 0);
         let mut neighbours: BTreeMap<(usize, Option<&String>), u64> = BTreeMap::new();
+        let weight = |rule: &Prefer| u64::from(rule.weight.unsigned_abs());
         for labels in placement.service(name.as_str()).map(|(_, assignment)| &hosts[&assignment.node].labels) {
-            for (position, spread) in service.rules.spread.iter().enumerate() {
+            for (position, spread) in rules.spread.iter().enumerate() {
                 let count = neighbours.entry((position, labels.get(&spread.label))).or_default();
                 points += *count * (128 >> position);
                 *count += 1;
             }
-            let missed = service.rules.prefer.iter().filter(|rule| labels.get(&rule.label) != Some(&rule.value));
-            points += missed.map(|rule| u64::from(rule.weight.unsigned_abs())).sum::<u64>();
+            let missed = rules.prefer.iter().filter(|rule| labels.get(&rule.label) != Some(&rule.value));
+            points += missed.map(weight).sum::<u64>();
+            placed += 1;
         }
+        let per_neighbour: u64 = (0..rules.spread.len()).map(|position| 128 >> position).sum();
+        let preferences: u64 = rules.prefer.iter().map(weight).sum();
+        points +=
+            (placed..u64::from(service.replicas)).map(|earlier| earlier * per_neighbour + preferences).sum::<u64>();
     }
     points
 }

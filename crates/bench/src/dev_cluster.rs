@@ -38,18 +38,27 @@ impl DevCluster {
 
     /// Like [`of`](Self::of), with additional environment variables for every command.
     pub(crate) fn with(common: &Common, path: &Path, variables: Vec<(String, String)>) -> Result<Self, Failure> {
-        let binary = binary(common)?;
-        let home = tempfile::tempdir()?;
-        let began = Instant::now();
-        let mut cluster = Self { binary, home, variables, client: Client::new([]), start: Duration::ZERO };
-        cluster.run(&["dev".as_ref(), path.as_os_str(), "--detach".as_ref()])?;
-        cluster.start = began.elapsed();
+        let mut cluster = Self::without_client(binary(common)?, path, variables)?;
         let status = cluster.run(&["status".as_ref(), "--json".as_ref()])?;
         let status: Value = serde_json::from_slice(&status.stdout)?;
         let servers = status["servers"].as_array().ok_or("the status names no servers")?;
         let token = std::fs::read_to_string(cluster.data()?.join("token"))?.parse()?;
         let servers = servers.iter().filter_map(|server| server["api"].as_str()).map(str::to_owned);
         cluster.client = Client::local(&token, servers);
+        Ok(cluster)
+    }
+
+    /// Starts a cluster by the command line alone, which earlier builds have too. Its client knows no server.
+    pub(crate) fn without_client(
+        binary: PathBuf,
+        path: &Path,
+        variables: Vec<(String, String)>,
+    ) -> Result<Self, Failure> {
+        let home = tempfile::tempdir()?;
+        let began = Instant::now();
+        let mut cluster = Self { binary, home, variables, client: Client::new([]), start: Duration::ZERO };
+        cluster.run(&["dev".as_ref(), path.as_os_str(), "--detach".as_ref()])?;
+        cluster.start = began.elapsed();
         Ok(cluster)
     }
 

@@ -23,6 +23,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 if stall.false_lost == 0 { Ok(()) } else { Err("a running node was declared lost".into()) }
             }
             Figure::AgentIdle { seconds, serf } => print(common, &agent_idle::measure(common, *seconds, *serf).await?),
+            Figure::IdleFleet(arguments) => print(common, &agent_idle::fleet::measure(common, arguments)?),
             Figure::Logs { replicas, rate, seconds, folder } => {
                 // The only error is that another folder was set before.
                 let _ = tempfile::env::override_temp_dir(folder);

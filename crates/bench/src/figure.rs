@@ -66,6 +66,12 @@ impl TimeStatistics {
     }
 }
 
+/// Returns the median of `values`, which must not be empty.
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -115,6 +115,8 @@ enum Figure {
         #[arg(long)]
         serf: bool,
     },
+    /// Memory and CPU of sixty agents and their servers at rest, in turns with another build: goal at most 5 % more
+    IdleFleet(agent_idle::fleet::IdleFleetArguments),
     /// Output of ten replicas on one node: goal 100 MB/s taken in, and no line lost
     Logs {
         /// Number of replicas

@@ -1,3 +1,4 @@
+pub(crate) mod fleet;
 mod serf;
 mod usage;
 mod wakeup_baseline;

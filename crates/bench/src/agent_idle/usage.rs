@@ -8,9 +8,9 @@ use crate::Failure;
 /// The resources that a process has used since its start, and its present memory.
 #[derive(Debug)]
 pub(super) struct Usage {
-    /// The processor time of all its threads.
+    /// The processor time of all its threads, also of those that have ended.
     nanoseconds: u64,
-    /// The number of times that its threads gave up the processor to wait, so the number of wake-ups.
+    /// The number of times that its present threads gave up the processor to wait, so the number of wake-ups.
     switches: u64,
     resident_mib: f64,
     anonymous_mib: f64,
@@ -25,17 +25,16 @@ pub(super) struct UsageRate {
     wakeups_per_second: f64,
     /// The resident memory at the end, in mebibytes. `anonymous_mib` is the part that is not backed by files.
     pub(super) resident_mib: f64,
-    anonymous_mib: f64,
+    pub(super) anonymous_mib: f64,
 }
 
 impl Usage {
     pub(super) fn of(pid: u64) -> Result<Self, Failure> {
-        let mut nanoseconds = 0;
-        let mut switches = 0;
+        let (nanoseconds, mut switches) = (process_time(pid)?, 0);
         for task in fs::read_dir(format!("/proc/{pid}/task"))? {
-            let task = task?.path();
-            nanoseconds += time_of(&task)?;
-            switches += field(&fs::read_to_string(task.join("status"))?, "voluntary_ctxt_switches:");
+            // A thread may have ended meanwhile.
+            let status = fs::read_to_string(task?.path().join("status")).unwrap_or_default();
+            switches += field(&status, "voluntary_ctxt_switches:");
         }
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let mebibytes = |name| field(&status, name) as f64 / 1024.0;
@@ -46,7 +45,7 @@ impl Usage {
     pub(super) fn since(&self, before: &Self, seconds: f64) -> UsageRate {
         UsageRate {
             cpu_percent: (self.nanoseconds - before.nanoseconds) as f64 / 1e7 / seconds,
-            wakeups_per_second: (self.switches - before.switches) as f64 / seconds,
+            wakeups_per_second: self.switches.saturating_sub(before.switches) as f64 / seconds,
             resident_mib: self.resident_mib,
             anonymous_mib: self.anonymous_mib,
         }
@@ -63,6 +62,18 @@ impl UsageRate {
             anonymous_mib: mean(|used| used.anonymous_mib),
         }
     }
+}
+
+/// Returns the processor time of a process in nanoseconds. `/proc` has it only in hundredths of a second.
+#[expect(unsafe_code, reason = "rustix cannot read the clock of another process")]
+fn process_time(pid: u64) -> Result<u64, Failure> {
+    let (pid, mut clock, mut time) = (pid.try_into()?, 0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: each call only writes to the variable that it is given.
+    if unsafe { libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0 }
+    {
+        return Err(format!("the process {pid} has ended").into());
+    }
+    Ok(u64::try_from(time.tv_sec)? * 1_000_000_000 + u64::try_from(time.tv_nsec)?)
 }
 
 /// Returns the processor time of a thread in nanoseconds. It is read from `schedstat`, because `stat` has hundredths of

@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::client::Client;
 use super::process::ServerProcess;
 use super::sample_path::contents;
+use crate::figure::median;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
@@ -246,9 +247,4 @@ fn load(
         got += thread.join().map_err(|_| "a client failed")??;
     }
     Ok(got / began.elapsed().as_secs_f64())
-}
-
-fn median(mut rates: Vec<f64>) -> f64 {
-    rates.sort_by(f64::total_cmp);
-    rates[rates.len() / 2]
 }
