@@ -39,7 +39,7 @@ mod machine;
 mod mesh;
 mod namespaces;
 mod nix;
-mod nix_settings;
+mod nix_strangers;
 mod observe;
 mod packages;
 mod peers;

@@ -83,26 +83,27 @@ impl<'a> Call<'a> {
         self
     }
 
-    fn spawn(&mut self) -> std::io::Result<Child> {
-        let command = self.command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        match &self.confinement {
-            Some(confinement) => confinement.spawn(command),
-            None => command.spawn(),
-        }
-    }
-
     /// Runs the program to its end, and returns its answer.
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
+        let mut command = std::mem::replace(&mut self.command, Command::new(&program));
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut transcript = Transcript::new(self.log.as_deref())?;
-        let mut child = self.spawn().map_err(|source| match source.kind() {
+        let follow = |mut child: Child| {
+            let end = self.follow(&mut child, &mut transcript);
+            if !matches!(end, Ok(End::Finished(..))) {
+                terminate(&mut child);
+            }
+            end
+        };
+        let started = match &self.confinement {
+            Some(confinement) => confinement.run(command, follow),
+            None => command.spawn().map(follow),
+        };
+        let end = started.map_err(|source| match source.kind() {
             ErrorKind::NotFound => NixError::Absent { program: program.clone() },
             _ => NixError::NotRun { program: program.clone(), source },
         })?;
-        let end = self.follow(&mut child, &mut transcript);
-        if !matches!(end, Ok(End::Finished(..))) {
-            terminate(&mut child);
-        }
         let (what, log, output) = (self.what, self.log, transcript.last_lines());
         match end.map_err(|source| NixError::NotRun { program, source })? {
             End::Finished(status, answer) if status.success() => Ok(answer),

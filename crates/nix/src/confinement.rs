@@ -9,8 +9,10 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::mpsc::channel;
 
 use icefield_spec::Bytes;
 use landlock::{
@@ -18,6 +20,7 @@ use landlock::{
 };
 use procfs::{Current as _, Meminfo};
 use rustix::fs::{Access, access};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use tempfile::TempDir;
 
 use crate::settings;
@@ -34,7 +37,8 @@ const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE
 /// The variables that move the folders of a store.
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
-const KEPT: &str = "HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK";
+const KEPT: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
+    GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK";
 const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
 /// The most memory of an evaluation, in bytes. On a small machine, the limit is three quarters of its memory.
 const MAX_MEMORY: u64 = 8 << 30;
@@ -89,12 +93,28 @@ impl Confinement {
         Ok(Self { readable, writable, temporary, settings, memory: Bytes::new(memory) })
     }
 
-    /// Starts the program within the limits. On a kernel without Landlock (before Linux 5.13), it has none.
-    pub(crate) fn spawn(&self, command: &mut Command) -> io::Result<Child> {
-        let is_kept = |name: &str| {
-            name.to_ascii_lowercase().ends_with("_proxy") || KEPT.split(' ').any(|start| name.starts_with(start))
-        };
-        command.env_clear().envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept)));
+    /// Starts the program within the limits, and passes it to `follow`. It is killed when that returns, or when this process ends.
+    /// On a kernel without Landlock (before Linux 5.13), it sees all files.
+    pub(crate) fn run<T>(&self, mut command: Command, follow: impl FnOnce(Child) -> T) -> io::Result<T> {
+        self.set_variables(&mut command)?;
+        die_with_thread(&mut command);
+        std::thread::scope(|scope| {
+            let ((sender, started), (_following, ended)) = (channel(), channel::<()>());
+            // The limits apply to one thread for good, and its children inherit them.
+            scope.spawn(move || {
+                let _ =
+                    sender.send(self.restrict_this_thread().map_err(io::Error::other).and_then(|()| command.spawn()));
+                let _ = ended.recv();
+            });
+            let child = started.recv().map_err(io::Error::other)??;
+            // Several evaluations together may still use up the memory. The kernel then ends one of them, and no other program.
+            let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
+            Ok(follow(child))
+        })
+    }
+
+    fn set_variables(&self, command: &mut Command) -> io::Result<()> {
+        hide_variables(command);
         let programs = env::join_paths([self.temporary.path().to_owned()].into_iter().chain(paths_in("PATH")));
         command.env("PATH", programs.map_err(io::Error::other)?).env("TMPDIR", self.temporary.path());
         command.env("NIX_USER_CONF_FILES", "/dev/null").env("NIX_CONFIG", &self.settings);
@@ -104,13 +124,7 @@ impl Confinement {
         if paths_in("NIX_REMOTE").next().is_none() && std::os::unix::net::UnixStream::connect(DAEMON).is_ok() {
             command.env("NIX_REMOTE", "daemon");
         }
-        // The limits apply to one thread for good, and its children inherit them.
-        let start = || self.restrict_this_thread().map_err(io::Error::other).and_then(|()| command.spawn());
-        let child = std::thread::scope(|scope| scope.spawn(start).join());
-        let child = child.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        // Several evaluations together may still use up the memory. The kernel then ends one of them, and no other program.
-        let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
-        Ok(child)
+        Ok(())
     }
 
     fn restrict_this_thread(&self) -> Result<(), landlock::RulesetError> {
@@ -119,6 +133,24 @@ impl Confinement {
         let rules = rules.add_rules(path_beneath_rules(&self.readable, read))?;
         rules.add_rules(path_beneath_rules(&self.writable, all))?.restrict_self().map(drop)
     }
+}
+
+/// Leaves Nix only the variables that it needs, and no tokens. Without a daemon, a build can ask for any of them (`impureEnvVars`).
+pub(crate) fn hide_variables(command: &mut Command) {
+    let is_kept = |name: &str| {
+        name.to_ascii_lowercase().ends_with("_proxy") || KEPT.split(' ').any(|start| name.starts_with(start))
+    };
+    command.env_clear().envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept)));
+    let settings = env::var("NIX_CONFIG").unwrap_or_default();
+    let harmless: Vec<&str> = settings.lines().filter(|line| !line.contains("access-tokens")).collect();
+    command.env("NIX_CONFIG", harmless.join("\n"));
+}
+
+/// Has the kernel kill the program when the thread ends that starts it. A Nix that only computes ignores other signals.
+#[expect(unsafe_code, reason = "only the new process itself can ask for this")]
+fn die_with_thread(command: &mut Command) {
+    // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
 }
 
 /// Returns the paths in a variable that Nix inherits.

@@ -5,7 +5,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::call::Call;
-use crate::confinement::Confinement;
+use crate::confinement::{Confinement, hide_variables};
 use crate::expression::ROOT;
 use crate::{Nix, NixError, Scope};
 
@@ -65,6 +65,7 @@ impl Evaluation {
             self.name_expression(&mut build, folder, None);
             return Ok(build);
         };
+        hide_variables(&mut build);
         let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
         self.name_expression(&mut evaluate, folder, Some("drvPath"));
         let answer = run(evaluate, Some(confinement))?;

@@ -19,7 +19,7 @@ pub(crate) fn joined(files: &[PathBuf]) -> String {
 fn append(file: &Path, text: &mut String, files_left: &mut usize) {
     let Some(left) = files_left.checked_sub(1) else { return };
     *files_left = left;
-    for line in fs::read_to_string(file).unwrap_or_default().lines() {
+    for line in String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).lines() {
         let setting = line.split('#').next().unwrap_or_default();
         match setting.split_whitespace().collect::<Vec<_>>()[..] {
             [] => {}
@@ -39,7 +39,7 @@ mod tests {
         let at = |name: &str| folder.path().join(name);
         fs::write(at("first"), "cores = 1# one\n!include tokens\n!include missing\n\nmax-jobs = 2").unwrap();
         fs::write(at("second"), format!("include {}\ncores = 4\n", at("tokens").display())).unwrap();
-        fs::write(at("tokens"), "access-tokens = a=b\n").unwrap();
+        fs::write(at("tokens"), b"access-tokens = a=b\n# not UTF-8: \xfc\n").unwrap();
         let expected = "access-tokens = a=b\ncores = 4\ncores = 1\naccess-tokens = a=b\nmax-jobs = 2\n";
         assert_eq!(joined(&[at("first"), at("second")]), expected);
         fs::write(at("loop"), "include loop\ninclude loop\n").unwrap();
