@@ -89,16 +89,19 @@ impl Bridge {
         if !self.election.leads() {
             return Ok(());
         }
-        let affinity = node.as_deref().map(|node| narrowed(&pod, node));
-        let annotations = json!({ CHOSEN_NODE: node, REASON: reason.chars().take(500).collect::<String>() });
-        let node = match lift_gate(&self.api, (&pod.id, &pod.uid), annotations, affinity).await {
-            // A policy of the cluster forbids the affinity.
-            Err(error) if node.is_some() && (error.is(400) || error.is(403) || error.is(422)) => {
-                let annotations =
-                    json!({ CHOSEN_NODE: null, REASON: "left to Kubernetes, which does not take the affinity" });
-                lift_gate(&self.api, (&pod.id, &pod.uid), annotations, None).await.map(|()| None)?
+        let (target, reason) = ((&pod.id, pod.uid.as_str()), reason.chars().take(500).collect::<String>());
+        let node = match node {
+            None => hand_over(&self.api, target, &reason).await.map(|()| None)?,
+            Some(node) => {
+                let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
+                match lift_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
+                    Err(error) if is_refusal(&error) => {
+                        hand_over(&self.api, target, "left to Kubernetes, which does not take the affinity").await?;
+                        None
+                    }
+                    result => result.map(|()| Some(node))?,
+                }
             }
-            result => result.map(|()| node)?,
         };
         if node.is_some() { &self.metrics.placed } else { &self.metrics.handed_over }.inc();
         self.cache.assume(&pod.uid, node);
@@ -144,6 +147,19 @@ fn narrowed(pod: &PodFacts, node: &str) -> Value {
     json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } })
 }
 
+/// True if a policy of the cluster or a limit of the pod forbids a change.
+fn is_refusal(error: &ApiError) -> bool {
+    error.is(400) || error.is(403) || error.is(422)
+}
+
+/// Lifts the gate of a pod without choosing a node. The reason is left out if the pod has no room for another annotation.
+async fn hand_over(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
+    match lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
+        Err(error) if is_refusal(&error) => lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
+        result => result,
+    }
+}
+
 async fn lift_gate(
     api: &Kubernetes,
     (id, uid): (&ObjectId, &str),
@@ -173,8 +189,7 @@ pub(crate) async fn free_gated_pods(api: &Kubernetes, age: i64) -> Result<usize,
         });
     }
     let lifts = pods.iter().map(async |pod| {
-        let annotations = json!({ CHOSEN_NODE: null, REASON: "left to Kubernetes, because the bridge was away" });
-        lift_gate(api, (&pod.id(), pod.text("/metadata/uid")), annotations, None).await
+        hand_over(api, (&pod.id(), pod.text("/metadata/uid")), "left to Kubernetes, because the bridge was away").await
     });
     let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
     results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))

@@ -142,8 +142,8 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
         return Err(DeployError::Unmeshed(object.id()));
     }
     let (depths, mut needed) = (depths(&plan.policies), BTreeSet::new());
-    for (object, Comparison { action, good, .. }) in compared {
-        needed.extend(good.iter().flat_map(prune::referred_to));
+    for (object, Comparison { action, record, .. }) in compared {
+        needed.extend(record.iter().flat_map(Record::workloads).flat_map(prune::referred_to));
         let (id, Some(action)) = (object.id(), action) else { continue };
         let wave = match id.kind.as_str() {
             "Namespace" => 0,
@@ -163,8 +163,8 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
 #[derive(Default)]
 struct Comparison {
     action: Option<Action>,
-    /// The workload that a rollback would return to.
-    good: Option<Object>,
+    /// The rollout of a workload.
+    record: Option<Record>,
     /// True if its pods get a proxy that the running ones lack.
     joins_mesh: bool,
 }
@@ -236,7 +236,7 @@ async fn compare(
             (!fields.is_empty()).then_some(Action::Update(fields))
         }
     };
-    Ok(Comparison { action, good: record.and_then(|record| record.good), joins_mesh })
+    Ok(Comparison { action, record, joins_mesh })
 }
 
 /// Returns an object that keeps the revision which a Service selects. Applying a selector replaces all of it.

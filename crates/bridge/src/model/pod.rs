@@ -36,7 +36,7 @@ pub struct PodFacts {
     /// Its own affinity, which narrowing must keep.
     pub(crate) node_affinity: Option<NodeAffinity>,
     /// The name that it shares with the other replicas of its service.
-    pub(super) group: String,
+    pub group: String,
     pub(super) revision: String,
     /// The time of its creation in seconds since 1970.
     pub(crate) created: i64,

@@ -9,13 +9,13 @@
 //!               └─────────┴───────────┴──────────┴─▶ RollingBack ─▶ RolledBack, or Failed without a revision to go back to
 //! ```
 
+mod objects;
 mod replicas;
 #[cfg(test)]
 mod tests;
 
 use icefield_spec::{Millis, ServiceName, Strategy, Update, Wait};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 pub use self::replicas::{ReplicaCounts, revision_of};
 use super::{Object, keys};
@@ -105,6 +105,9 @@ pub struct Record {
     pub is_confirmed: bool,
     /// The reason for a failure or a rollback.
     pub reason: String,
+    /// A blue/green rollout that had switched when this one was applied. It is finished first, because its pods have the requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<Box<Self>>,
 }
 
 /// The state of a workload's surroundings.
@@ -133,7 +136,16 @@ impl Record {
 
     /// Returns the record for applying `target` to `live`. With the same revision as before, the rollout goes on where it is.
     pub fn start(target: Object, policy: Policy, live: Option<&Object>, now: i64) -> Self {
-        let before = live.and_then(Self::of);
+        let before = live.and_then(Self::of).map(|before| match before.earlier {
+            // A rollout that has not begun is simply replaced.
+            Some(earlier) if revision_of(&before.target) != revision_of(&target) => *earlier,
+            _ => before,
+        });
+        Self::after(before, target, policy, live.is_some(), now)
+    }
+
+    /// Returns the record that follows `before`. `exists` is true if there is a workload.
+    fn after(before: Option<Self>, target: Object, policy: Policy, exists: bool, now: i64) -> Self {
         let is_due = |before: &Self| before.is_untried && !policy.is_off();
         if let Some(before) =
             before.as_ref().filter(|before| revision_of(&before.target) == revision_of(&target) && !is_due(before))
@@ -142,14 +154,23 @@ impl Record {
             return Self { target, policy, pin, ..before.clone() };
         }
         let is_first =
-            live.is_none() || before.as_ref().is_some_and(|before| before.is_first && before.phase == Phase::Waiting);
+            !exists || before.as_ref().is_some_and(|before| before.is_first && before.phase == Phase::Waiting);
         // A pin is safe only while the workload's own pods are all of that revision.
         let is_steady = |before: &&Self| !matches!(before.phase, Phase::Rolling | Phase::RollingBack | Phase::Failed);
         let was_steady = before.iter().find(is_steady).is_some();
+        let is_return =
+            |before: &Self| before.good.as_ref().is_none_or(|good| revision_of(good) == revision_of(&target));
+        let mut earlier =
+            before.clone().filter(|before| before.has_switched() && !is_return(before) && !policy.is_off());
+        if let Some(Strategy::BlueGreen { keep, .. }) = earlier.as_mut().map(|earlier| &mut earlier.policy.update.kind)
+        {
+            *keep = Millis::new(0);
+        }
         let good = before.and_then(|before| {
             if before.phase == Phase::Done && !before.is_untried { Some(before.target) } else { before.good }
         });
         let pin = good.as_ref().filter(|_| was_steady && policy.switches()).map(|good| revision_of(good).to_owned());
+        let pin = earlier.as_ref().map_or(pin, |earlier| earlier.pin.clone());
         let good = good.filter(|good| revision_of(good) != revision_of(&target));
         // Without a good revision, there is nothing that could run meanwhile.
         let phase = if is_first || good.is_some() { Phase::Waiting } else { Phase::Rolling };
@@ -167,13 +188,31 @@ impl Record {
             is_untried: false,
             is_confirmed: false,
             reason,
+            earlier: earlier.map(Box::new),
         }
+    }
+
+    /// True if the Service selects only the target, and the workload's own pods are not all replaced yet.
+    fn has_switched(&self) -> bool {
+        matches!(self.phase, Phase::Switched | Phase::Rolling) && self.pin.is_some()
     }
 
     /// Returns the record after the next step, which may be the same.
     pub fn advance(&self, observed: &Observed) -> Self {
         let mut record = self.clone();
-        record.step(observed);
+        let Some(earlier) = &mut record.earlier else {
+            record.step(observed);
+            return record;
+        };
+        earlier.step(observed);
+        if earlier.has_switched() {
+            return record;
+        }
+        let Self { earlier, target, policy, .. } = record;
+        let mut record = Self::after(earlier.map(|earlier| *earlier), target, policy, true, observed.now);
+        if self.phase == Phase::RollingBack {
+            record.go_back(&self.reason, observed.now);
+        }
         record
     }
 
@@ -197,7 +236,7 @@ impl Record {
             Phase::Waiting => self.begin(main, is_late, *now),
             Phase::Trying if trial.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Holding, *now),
             Phase::Trying if is_late && next.is_some() && trial.is_none() => {
-                self.fail("the pods of the last trial do not end, so the next one cannot start", *now);
+                self.fail("the pods of the last trial do not end; `kubectl get pods` shows them as terminating", *now);
             }
             Phase::Trying => self.watch(trial.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
             Phase::Holding | Phase::Switched if !trial.is_some_and(ReplicaCounts::is_complete) => {
@@ -288,7 +327,9 @@ impl Record {
     pub fn go_back(&mut self, reason: &str, now: i64) -> bool {
         let Some(good) = &self.good else { return false };
         if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {
-            self.pin = self.pin.as_ref().filter(|_| !self.runs_target()).map(|_| revision_of(good).to_owned());
+            if self.earlier.is_none() {
+                self.pin = self.pin.as_ref().filter(|_| !self.runs_target()).map(|_| revision_of(good).to_owned());
+            }
             (self.trial, self.reason) = (None, reason.to_owned());
             self.enter(Phase::RollingBack, now);
         }
@@ -331,66 +372,5 @@ impl Record {
     /// True if a controller has to look at the workload again.
     pub fn is_active(&self) -> bool {
         !matches!(self.phase, Phase::Done | Phase::RolledBack)
-    }
-
-    /// Returns the workload as it must be now, with this record. `live` is the one that exists.
-    ///
-    /// Its kind and name are those of `live`: whoever can write a record must not make the controller write anything else.
-    pub fn main(&self, live: Option<&Object>) -> Object {
-        let mut object = self.good.as_ref().filter(|_| !self.runs_target()).unwrap_or(&self.target).clone();
-        if let Some(live) = live {
-            object.set(&["apiVersion"], live.text("/apiVersion"));
-            object.set(&["kind"], live.text("/kind"));
-            for field in ["namespace", "name", "resourceVersion"] {
-                object.set(&["metadata", field], live.0["metadata"][field].clone());
-            }
-        }
-        let is_held = self.phase == Phase::Waiting && self.is_first;
-        match (self.policy.replicas, object.text("/kind")) {
-            (Some(_), _) if is_held => object.set(&["spec", "replicas"], 0),
-            // An autoscaler's number is written back as it is. Leaving it out would reset it to 1.
-            (Some([least, most]), _) => {
-                let present = live.map_or(least, |live| live.count("/spec/replicas"));
-                object.set(&["spec", "replicas"], present.max(least).max(1).min(most));
-            }
-            (None, "Job") => object.set(&["spec", "suspend"], is_held),
-            (None, _) if is_held => object.set(&["spec", "template", "spec", "nodeSelector", keys::ROLLOUT], "waiting"),
-            (None, _) => {}
-        }
-        object.set(&["metadata", "annotations", keys::ROLLOUT], json!(self).to_string());
-        if self.is_active() {
-            object.set(&["metadata", "labels", keys::ROLLOUT], "active");
-        }
-        object
-    }
-
-    /// Returns the Deployment with the pods on trial, if there must be one beside `live`.
-    pub fn next(&self, live: &Object) -> Option<Object> {
-        let replicas = self.trial.filter(|_| live.text("/kind") == "Deployment")?;
-        let (id, mut spec) = (live.id(), self.target.0["spec"].clone());
-        retrack(&mut spec);
-        let mut labels = json!({ keys::TRACK: keys::NEXT, keys::ROLLOUT: "active" });
-        for key in [keys::DECLARATION, keys::SERVICE] {
-            labels[key] = live.label(key).into();
-        }
-        let owner =
-            json!({ "apiVersion": "apps/v1", "kind": id.kind, "name": id.name, "uid": live.text("/metadata/uid") });
-        let name = format!("{}-{}", id.name, keys::NEXT);
-        let metadata = json!({ "namespace": id.namespace, "name": name, "labels": labels, "ownerReferences": [owner] });
-        let mut next = Object(json!({ "apiVersion": "apps/v1", "kind": id.kind, "metadata": metadata, "spec": spec }));
-        next.set(&["spec", "replicas"], replicas);
-        Some(next)
-    }
-}
-
-/// Moves labels and selectors to the track of pods on trial.
-fn retrack(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.entry(keys::TRACK).and_modify(|track| *track = keys::NEXT.into());
-            fields.values_mut().for_each(retrack);
-        }
-        Value::Array(items) => items.iter_mut().for_each(retrack),
-        _ => {}
     }
 }

@@ -67,6 +67,7 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
 fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, bool) {
     let (record, target) = (&rollout.record, revision_of(&rollout.record.target));
     let note = match record.phase {
+        _ if record.earlier.is_some() => "waits for the last rollout, which has switched already, to end".into(),
         Phase::Waiting if rollout.trial_counts().is_some() => "waits for the pods of the last trial to end".into(),
         Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waits for {name}")),
         Phase::Trying => {
@@ -80,6 +81,7 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
         Phase::Switched => format!("switched to {target}; the old replicas are kept for a while"),
         Phase::Done if counts.is_complete() => String::new(),
         Phase::Rolling | Phase::Done if counts.is_job => return ("runs".into(), true),
+        Phase::Rolling | Phase::Done if !counts.is_current => "waits for Kubernetes to take up the change".into(),
         Phase::Rolling | Phase::Done => {
             return (format!("{}/{} of {target} healthy", counts.healthy_new(), counts.desired), true);
         }

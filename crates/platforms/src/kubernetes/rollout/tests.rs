@@ -2,6 +2,7 @@
 
 use icefield_spec::{Share, Strategy};
 use proptest::prelude::*;
+use serde_json::json;
 
 use super::*;
 
@@ -114,6 +115,26 @@ fn blue_green_never_serves_two_revisions() {
         assert!(serving.len() >= 3 && serving.iter().all(|pod| *pod == serving[0]), "{serving:?}");
     });
     assert_eq!((cluster.record.phase, cluster.serving()), (Phase::Done, vec!["second"; 3]));
+}
+
+#[test]
+fn requests_never_return_to_old_pods_when_an_apply_follows_a_switch() {
+    const KEPT_LONG: Strategy = Strategy::BlueGreen { wait: Wait::Hold(SECOND), keep: Millis::new(3_600_000) };
+    for (is_undone, expected) in [(false, "third"), (true, "second")] {
+        let mut cluster = ModelCluster::running(KEPT_LONG);
+        cluster.apply("second");
+        cluster.settle(|_| {});
+        assert_eq!(cluster.record.phase, Phase::Switched);
+        cluster.kind = BLUE_GREEN;
+        cluster.apply("bad");
+        cluster.apply("third");
+        assert!(!is_undone || cluster.record.go_back("undone", cluster.now));
+        cluster.settle(|cluster| {
+            let serving = cluster.serving();
+            assert!(serving.len() >= 3 && !serving.contains(&"first"), "{serving:?}");
+        });
+        assert_eq!((cluster.record.is_active(), cluster.serving()), (false, vec![expected; 3]));
+    }
 }
 
 #[test]
