@@ -112,6 +112,8 @@ fn ten_imported_projects_run_without_an_edit_with_podman() {
 fn a_folder_with_a_compose_file_is_recognised() {
     let environment = TestEnvironment::new();
     environment.write("shop/docker-compose.yml", "services: {web: {image: nginx, privileged: true}}");
+    let mistyped = environment.run(["import", "shpo"]);
+    assert!(mistyped.stderr.contains("cannot read shpo"), "{mistyped:#?}");
     let outcome = environment.run(["import", "shop"]);
     assert!(outcome.stdout.contains("cluster(\"shop\")"), "{outcome:#?}");
     assert!(outcome.stderr.contains("note: web: privileged is not carried over"), "{outcome:#?}");

@@ -61,6 +61,7 @@ fn the_shop_runs_is_updated_and_goes_back_with_kubernetes() {
         &imported,
         &["service(\"api\",", "replicas = 3", "secret(\"store-password\")", "require = {\"tier\": \"back\"}"],
     );
+    assert_has(&imported, &["would delete all that is left out"]);
 }
 
 const SMALL: &str = r#"

@@ -101,6 +101,9 @@ fn the_bridge_places_explains_and_rebalances_with_kubernetes() {
     }
     assert_has(reason(&lab.pods("db")[0]), &["left to Kubernetes, because its volumes"]);
     assert_has(&lab.expect(0, "explain cache"), &["cache/2 is on", "packed", "require tier=back"]);
+    let pod = lab.pods("cache")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    let explained = lab.expect(0, &format!("explain {pod}"));
+    assert!(explained.contains(&pod) && explained.matches(" is on ").count() == 1, "{explained}");
 
     // Nothing follows this update but the bridge.
     assert!(!lab.expect(0, "apply --yes --no-wait -Drelease=2").contains("no bridge runs"));
@@ -215,6 +218,17 @@ fn no_pod_waits_for_a_bridge_that_is_away_with_kubernetes() {
     wait_for("the namespace's label to count", || {
         let pod = json!({ "metadata": { "name": "trial" }, "spec": { "containers": containers } });
         lab.api.ok("POST", "/api/v1/namespaces/lab/pods?dryRun=All", &pod)["spec"]["schedulingGates"].is_array()
+    });
+    // This pod has no room for the bridge's annotations.
+    let full = json!({ "name": "full", "annotations": { "x": "y".repeat((256 << 10) - 10) } });
+    let full = lab.api.ok(
+        "POST",
+        "/api/v1/namespaces/lab/pods",
+        &json!({ "metadata": full, "spec": { "containers": containers } }),
+    );
+    assert!(full["spec"]["schedulingGates"].is_array());
+    wait_for("its gate to be lifted", || {
+        lab.api.get("/api/v1/namespaces/lab/pods/full")["spec"]["nodeName"].is_string()
     });
     let picky = json!({ "metadata": { "name": "picky" }, "spec": { "selector": { "matchLabels": labels }, "template": template } });
     lab.api.ok("POST", "/apis/apps/v1/namespaces/lab/deployments", &picky);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_kubelab::ControlPlane;
-use icefield_placement::{Assignment, Demand, Host, Placement, ReplicaId, Unplaced};
+use icefield_placement::{Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
 use icefield_platforms::kubernetes::{Options, compile, keys, quantity};
 use icefield_spec::{Name, Prefer, ReplicaIndex, ResolvedSpec, Spec};
 use serde::Serialize;
@@ -176,6 +176,7 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
                     pod["spec"]["schedulingGates"] = json!(is_gated.then(|| [json!({ "name": keys::PLACEMENT })]));
                     // No kubelet would confirm the end of an evicted pod.
                     pod["spec"]["terminationGracePeriodSeconds"] = 0.into();
+                    pod["spec"]["containers"][0]["lifecycle"] = Value::Null;
                     api.ok("POST", "/api/v1/namespaces/bench/pods", &pod)
                 })
                 .collect(),
@@ -212,9 +213,12 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
         let revision = spec.services[&replica.service].revision();
         placement.insert(replica, Assignment { node, revision, ports: BTreeMap::new() });
     }
+    // The checker expects a reason for each replica without a node.
+    let reasons =
+        Arc::new(vec![Exclusion { rule: "not bound".into(), nodes: 0, examples: Vec::new(), fix: String::new() }]);
     let unplaced: Vec<_> = replicas(spec)
         .filter(|replica| placement.get(replica).is_none())
-        .map(|replica| Unplaced { replica, reasons: Arc::default() })
+        .map(|replica| Unplaced { replica, reasons: Arc::clone(&reasons) })
         .collect();
     let hosts: BTreeMap<Name, Host> = spec.fleet().map(|node| (node.name.clone(), Host::ready(&node))).collect();
     // Pods have networks of their own, and nodes no drivers.

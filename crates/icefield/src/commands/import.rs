@@ -130,9 +130,8 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String]) -> Vec<(String, Result<Con
 /// Returns the flake's folder; `None` if it is not on this machine.
 fn folder(flake: &str) -> Result<Option<PathBuf>, CommandError> {
     let path = flake.strip_prefix("path:").unwrap_or(flake);
-    // If a folder and an entry of Nix's registry have the same name, the folder is meant.
-    let is_folder = || Path::new(path).join("flake.nix").exists();
-    if !(flake.starts_with("path:") || path.starts_with(['.', '/']) || is_folder()) {
+    // A bare word is more likely a mistyped path than an entry of Nix's registry, which `flake:NAME` names.
+    if flake.contains(':') && !(flake.starts_with("path:") || path.starts_with(['.', '/'])) {
         return Ok(None);
     }
     let found = std::fs::canonicalize(path);

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use icefield_import::kubernetes::{LARGEST_INPUT, convert, is_manifest};
+use icefield_platforms::kubernetes::keys;
 
 use super::import_compose::find_compose_file;
 use crate::command_error::CommandError;
@@ -43,6 +44,12 @@ pub(super) fn declaration(source: &Path, on: &OnArgs, cluster: Option<&str>) -> 
     let conversion =
         convert(&texts, &origin, cluster).map_err(|error| CommandError::caused_by("cannot import", &error))?;
     conversion.notes.iter().for_each(|note| output::print_to_stderr(&format!("note: {note}\n")));
+    if on.on.is_some() && texts.iter().any(|text| text.contains(keys::DECLARATION)) {
+        output::print_to_stderr(
+            "warning: Icefield has applied this namespace from a file, which says more than its objects. Applying the imported one to it \
+             would delete all that is left out, also in the file's other namespaces\n",
+        );
+    }
     Ok(Some(conversion.declaration))
 }
 

@@ -1,4 +1,4 @@
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use clap::{Args, Subcommand};
 use icefield_api::RiskLevel;
@@ -99,7 +99,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BridgeArgs) -> Result<u8, C
                 }
                 let next = match location {
                     Location::Image(_) => String::new(),
-                    Location::Address(_, port) => format!("; now start `icefield bridge run --listen ADDRESS:{port}`"),
+                    Location::Address(host, port) => {
+                        let listen = SocketAddr::new(host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port);
+                        format!("; now start `icefield bridge run --listen {listen}` on {host}")
+                    }
                 };
                 output::line(&format!("the bridge is installed in the namespace {NAMESPACE}{next}"))
             }

@@ -70,7 +70,7 @@ pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String 
 fn moves(proposal: &RebalanceProposal) -> String {
     let RebalanceProposal { before, after, changes, .. } = proposal;
     if changes.is_empty() {
-        return format!("No better layout was found: it costs {before:.2} points.\n");
+        return format!("No better layout was found. The present one costs {before:.2} points.\n");
     }
     let mut table = Table::new(["", "REPLICA", "FROM", "TO", "BECAUSE"]);
     for change in changes.iter().take(LISTED) {
@@ -156,6 +156,6 @@ mod tests {
 
         The layout costs 120.50 points; 2 moves would make that 90.00: 30.50 less (25.3 %).
         ");
-        assert_snapshot!(shown(90.0, Vec::new()), @"No better layout was found: it costs 120.50 points.");
+        assert_snapshot!(shown(90.0, Vec::new()), @"No better layout was found. The present one costs 120.50 points.");
     }
 }

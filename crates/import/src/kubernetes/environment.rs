@@ -180,7 +180,10 @@ impl WorkloadReader<'_, '_> {
             let converted =
                 if is_variable(name) && !self.is_given(name) { self.variable(name, entry, &known) } else { None };
             let Some((source, text)) = converted else {
-                self.note(format!("the variable {name} is left out"));
+                // Icefield sets those of its own again.
+                if !name.starts_with("ICEFIELD_") {
+                    self.note(format!("the variable {name} is left out"));
+                }
                 continue;
             };
             own.retain(|(earlier, _)| *earlier != name);

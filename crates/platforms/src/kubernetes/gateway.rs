@@ -22,8 +22,10 @@ impl Compiler<'_> {
     pub(super) fn gateway(&mut self, name: &ServiceName, gateway: &Gateway) {
         let Gateway { routes, streams, tls, allow_http, trusted_proxies, connections, access_log: _ } = gateway;
         let class = self.options.gateway_class.clone();
-        self.findings
-            .differs("gateway()", format!("the controller of the GatewayClass {class} runs, places and logs it"));
+        self.findings.differs(
+            "gateway()",
+            format!("its proxies, their nodes and their logs are up to the GatewayClass {class}"),
+        );
         self.findings.differ([
             (!trusted_proxies.is_empty(), "trusted_proxies", "the settings of the GatewayClass count"),
             (*connections != Gateway::CONNECTIONS, "connections", "the settings of the GatewayClass count"),

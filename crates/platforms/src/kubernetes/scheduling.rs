@@ -111,7 +111,7 @@ impl Compiler<'_> {
             (
                 !require.is_empty() || !keep_with.is_empty(),
                 "require, keep_with",
-                "a replica stays when it no longer holds, and changing it replaces all",
+                "a rule is checked only when a replica starts, and changing one replaces all replicas",
             ),
             (
                 spread.iter().any(|rule| rule.max.is_some_and(|max| max > 1)),

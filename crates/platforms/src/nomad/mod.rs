@@ -123,7 +123,7 @@ impl JobWriter<'_> {
             group.disconnect = Some(api::DisconnectStrategy { replace: false });
             self.findings.differs("singleton", "it leaves a lost node only when a person stops it there");
         }
-        let effect = "it is moved by 50 and cut to 1 to 100; only a difference above 10 preempts";
+        let effect = "it becomes 50 more, but stays between 1 and 100; only a difference above 10 preempts";
         self.findings.differ([(priority != 0, "priority", effect)]);
         let (kind, periodic) = match workload.kind {
             WorkloadKind::Service(service) => (self.service(service, &mut group), None),

@@ -30,13 +30,24 @@ pub(crate) async fn explain(
         (None, Some(own)) => *namespace == own || namespace.ends_with(&format!("-{own}")),
         (None, None) => true,
     };
-    let namespaces: Vec<&str> = snapshot.namespaces_with(service.name()).into_iter().filter(fits).collect();
+    let mut namespaces: Vec<&str> = snapshot.namespaces_with(service.name()).into_iter().filter(fits).collect();
+    // kubectl shows the names of pods, so those are taken too.
+    let is_named = |pod: &PodFacts| pod.id.name == service.name() && fits(&pod.id.namespace.as_str());
+    let named: Vec<_> = snapshot.pods.iter().filter(|pod| namespaces.is_empty() && is_named(pod)).collect();
+    namespaces.extend(named.iter().map(|pod| pod.id.namespace.as_str()));
+    let group = named.first().map_or(service.name(), |pod| &pod.group);
     let mut explained = match namespaces[..] {
-        [] => return Err(CommandError::new(format!("no service or controller {service} has pods"))),
-        [only] => snapshot.explain(only, service.name()),
+        [] => {
+            return Err(CommandError::new(format!(
+                "there is no pod {service}, and no service or controller of that name has pods"
+            )));
+        }
+        [only] => snapshot.explain(only, group),
         _ => return Err(ambiguous(service.as_str(), &namespaces)),
     };
     explained.retain(|(_, explanation)| index.is_none_or(|index| explanation.replica.index == index));
+    explained.retain(|(pod, _)| named.is_empty() || is_named(pod));
+    let service: &ServiceName = &group.parse().ok().filter(|_| !named.is_empty()).unwrap_or_else(|| service.clone());
     let mut pods = Table::new(["REPLICA", "POD"]);
     let replicas = explained.into_iter().map(|(pod, mut explanation)| {
         explanation.replica.service = service.clone();
@@ -74,7 +85,8 @@ pub(crate) async fn rebalance(
         return output::json(&json!({ "schema": 1, "before": before, "after": after, "moves": moves })).map(|()| 0);
     };
     if moves.is_empty() {
-        return output::line(&format!("No better layout was found: it costs {before:.2} points.")).map(|()| 0);
+        return output::line(&format!("No better layout was found. The present one costs {before:.2} points."))
+            .map(|()| 0);
     }
     let mut table = Table::new(["POD", "TO", "BECAUSE"]);
     for own in &moves {
