@@ -180,7 +180,7 @@ impl WorkloadReader<'_, '_> {
             let converted =
                 if is_variable(name) && !self.is_given(name) { self.variable(name, entry, &known) } else { None };
             let Some((source, text)) = converted else {
-                // Icefield sets those of its own again.
+                // Icefield sets its own variables anyway.
                 if !name.starts_with("ICEFIELD_") {
                     self.note(format!("the variable {name} is left out"));
                 }
