@@ -30,6 +30,7 @@ mod drivers;
 mod elsewhere;
 mod faults;
 mod gateway;
+mod heartbeats;
 mod images;
 mod insiders;
 mod jobs;

@@ -37,15 +37,6 @@ fn refusal<T>(answer: Result<T, icefield_client::ClientError>) -> String {
     answer.err().map_or_else(String::new, |error| error.to_string())
 }
 
-fn add_server(cluster: &mut SecureCluster, server: &str) {
-    let (url, token) = (cluster.url("s1"), cluster.token(&["join-token", "create", "--as-server"]));
-    cluster.server(server, &["--join", &url, "--token", &token]);
-    cluster.until("it votes", &["member", "list", "--json"], |answer| {
-        let mut servers = answer["servers"].as_array().into_iter().flatten();
-        servers.any(|one| one["name"] == server && one["voter"] == true)
-    });
-}
-
 /// Waits until the server at `url` gives a node its secrets, which only that node may read.
 fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
     let (folder, path) = (cluster.data(node), format!("{url}/v1/nodes/{node}/secrets"));
@@ -115,7 +106,7 @@ fn a_private_key_that_an_earlier_version_has_stored_is_sealed_and_removed() {
 #[test]
 fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     let mut cluster = SecureCluster::start();
-    add_server(&mut cluster, "s2");
+    cluster.add_server("s2");
     let url = cluster.url("s1");
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
     let agent = icefield_lab::reserve_port_of([127, 77, 0, 1].into()).unwrap().to_string();
@@ -188,8 +179,8 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
 #[test]
 fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let mut cluster = SecureCluster::start();
-    add_server(&mut cluster, "s2");
-    add_server(&mut cluster, "s3");
+    cluster.add_server("s2");
+    cluster.add_server("s3");
     let port = cluster.address("agent").rsplit_once(':').unwrap().1.to_owned();
     let (listen, token) = (format!("127.77.0.1:{port}"), cluster.token(&["join-token", "create", "--node", "n1"]));
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &listen]);

@@ -79,6 +79,16 @@ impl SecureCluster {
         self.spawn(name, arguments);
     }
 
+    /// Starts a further server, and waits until it votes.
+    pub(crate) fn add_server(&mut self, server: &str) {
+        let (url, token) = (self.url("s1"), self.token(&["join-token", "create", "--as-server"]));
+        self.server(server, &["--join", &url, "--token", &token]);
+        self.until("it votes", &["member", "list", "--json"], |answer| {
+            let mut servers = answer["servers"].as_array().into_iter().flatten();
+            servers.any(|one| one["name"] == server && one["voter"] == true)
+        });
+    }
+
     /// Starts an agent with its own loopback address.
     pub(crate) fn agent(&mut self, node: &str, servers: &[&str], more: &[&str]) {
         self.agent_in(node, servers, more, &BTreeMap::new());

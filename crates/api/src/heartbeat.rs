@@ -274,6 +274,9 @@ pub struct HeartbeatReply {
     /// The time by the clock of the server that answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<crate::ServerTime>,
+    /// The URL of the leader, if the agent should move there because its fleet is small.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader: Option<String>,
 }
 
 /// The endpoints of a service: its healthy replicas.

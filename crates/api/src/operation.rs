@@ -29,6 +29,8 @@ pub struct Operation {
     pub is_local: bool,
     /// True if the server that an agent asks answers it, and passes on to the leader only what that needs.
     pub is_relayed: bool,
+    /// True if the body of a request is a stream that goes on while the answer is sent. Such a request cannot be repeated.
+    pub is_duplex: bool,
     /// The longest time that a server works on an answer, if that is more than a few seconds.
     pub work: Duration,
     /// The query parameters, each with its description.
@@ -97,6 +99,7 @@ const fn declare(
         is_write,
         is_local: false,
         is_relayed: false,
+        is_duplex: false,
         work: Duration::ZERO,
         query: &[],
         request: None,
@@ -125,6 +128,12 @@ impl Operation {
     /// Declares that each server answers the agents that are connected to it.
     pub(crate) const fn relayed(mut self) -> Self {
         self.is_relayed = true;
+        self
+    }
+
+    /// Declares that the body of a request goes on while the answer is sent.
+    pub(crate) const fn duplex(mut self) -> Self {
+        self.is_duplex = true;
         self
     }
 

@@ -160,7 +160,7 @@ operations! {
 
     /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/reach.md.
     OpenSession(SessionRequest) -> Text =
-        post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).changes_nothing();
+        post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).changes_nothing().duplex();
 
     /// Measures what replicas use at the moment, by asking their nodes.
     GetUsage() -> Usage = get("usage", "/v1/usage", Viewer, Compute)
@@ -378,4 +378,7 @@ operations! {
     /// Reports that the node which this one watches no longer answers. The leader then has others try it.
     ReportUnreachable(Unreachable) -> Reach =
         post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
+    /// Confirms an agent's last report again and again. Each line of JSON is answered by a line; news of endpoints or a refusal end it.
+    StreamHeartbeats(Alive) -> Text =
+        post("alive-stream", "/v1/nodes/{node}/alive/stream", Node, Report).changes_nothing().relayed().duplex();
 }

@@ -1,5 +1,6 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ use reqwest::redirect::Policy;
 pub struct Http {
     options: HttpOptions,
     current: Arc<RwLock<reqwest::Client>>,
+    /// The number of times that `current` was replaced.
+    replacements: Arc<AtomicU64>,
 }
 
 /// The settings of an [`Http`] client.
@@ -63,7 +66,7 @@ impl Http {
     }
 
     fn of(options: HttpOptions, client: reqwest::Client) -> Self {
-        Self { options, current: Arc::new(RwLock::new(client)) }
+        Self { options, current: Arc::new(RwLock::new(client)), replacements: Arc::default() }
     }
 
     /// Returns the client to send the next request with.
@@ -74,6 +77,12 @@ impl Http {
     /// Uses `tls` for connections from now on.
     pub fn replace(&self, tls: ClientConfig) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = build(self.options, Some(tls));
+        self.replacements.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns a number that changes with each [`Self::replace`].
+    pub(crate) fn replacements(&self) -> u64 {
+        self.replacements.load(Ordering::Acquire)
     }
 }
 

@@ -18,7 +18,8 @@ mod untrusted;
 
 pub use body::read_body;
 pub use client::{
-    Client, ClientError, LogLine, LogLines, LogRequest, LogStream, MetricsOf, Session, SessionError, TracedGeneration,
+    Client, ClientError, HeartbeatStream, LogLine, LogLines, LogRequest, LogStream, MetricsOf, Session, SessionError,
+    TracedGeneration,
 };
 pub use http::{Http, HttpOptions};
 pub use keyring::{

@@ -111,6 +111,7 @@ mod tests {
             servers: None,
             watch: None,
             time: None,
+            leader: None,
         });
         pace
     }

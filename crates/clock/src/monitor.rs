@@ -14,8 +14,9 @@ use crate::estimator::{Estimator, INTERVAL, Moment};
 use crate::segment::Segment;
 use crate::{chrony, receiver};
 
-/// The time between two measurements on a machine without chrony.
+/// The time between two measurements on a machine without chrony. It doubles with each, up to [`LONGEST_INTERVAL`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(6);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The places by which an agent reaches chrony and the programs of its machine.
 #[derive(Debug, Clone)]
@@ -91,15 +92,15 @@ impl ClockMonitor {
 
 async fn measure(
     config: ClockConfig,
-    problems: watch::Receiver<Option<String>>,
+    mut problems: watch::Receiver<Option<String>>,
     reports: watch::Sender<Option<ClockReport>>,
 ) {
     let mut meter = ClockMeter::new(config.chrony);
-    let (mut segment, mut has_warned) = (None, false);
+    let (mut segment, mut has_warned, mut pause) = (None, false, INTERVAL);
     loop {
         let as_of = coarse_monotonic();
         let mut report = meter.measure().await;
-        report.receiver = problems.borrow().clone().map(Into::into);
+        report.receiver = problems.borrow_and_update().clone().map(Into::into);
         let opened = match segment.take() {
             // The bound that an earlier agent has left must be withdrawn.
             None if report.bound.is_some() || config.segment.exists() => Some(Segment::open(&config.segment)),
@@ -114,7 +115,12 @@ async fn measure(
         }
         let has_news = report.state != ClockState::NoDaemon || report.bound.is_some() || report.receiver.is_some();
         reports.send_replace(has_news.then_some(report));
-        sleep(if has_news { INTERVAL } else { IDLE_INTERVAL }).await;
+        pause = if has_news { INTERVAL } else { (pause * 2).clamp(IDLE_INTERVAL, LONGEST_INTERVAL) };
+        tokio::select! {
+            () = sleep(pause) => {}
+            // A receiver has been declared, and chrony may have come with it.
+            Ok(()) = problems.changed(), if !has_news => pause = INTERVAL,
+        }
     }
 }
 

@@ -158,7 +158,9 @@ pub(crate) fn checked(url: &str) -> Result<String, CommandError> {
 
 /// Creates the runtime of a command: one thread is enough for a client.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // An agent measures its node every ten seconds, which is just when an unused thread would end by default.
+    let keep_alive = std::time::Duration::from_secs(15);
+    let runtime = tokio::runtime::Builder::new_current_thread().thread_keep_alive(keep_alive).enable_all().build();
     runtime.map_err(|error| CommandError::caused_by("cannot start", &error))
 }
 

@@ -1,5 +1,6 @@
 //! The agent's main loop: receives events, lets `core` decide, and carries out the decisions.
 
+mod ending;
 mod event;
 mod files;
 mod foreign_ports;
@@ -23,7 +24,6 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
-use icefield_cgroup::Groups;
 use icefield_clock::ClockMonitor;
 use icefield_plan::Generation;
 use icefield_spec::Timestamp;
@@ -46,14 +46,12 @@ use crate::AgentConfig;
 use crate::activation::Activation;
 use crate::core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
-use crate::driver::shut_down_drivers;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
 use crate::log_sinks::LogSinks;
 use crate::metrics::Meter;
 use crate::replica::ended_logs::EndedLogs;
 use crate::replica::{Adopted, Launcher, Run, adopt};
-use crate::secrets::private;
 use crate::servers::AnsweredHeartbeat;
 use crate::shutdown::{Shutdown, machine_stops};
 use crate::systemd::Drift;
@@ -198,7 +196,14 @@ impl AgentLoop {
     ) -> Option<Shutdown> {
         while !(self.stopping && self.state.is_stopped()) {
             tokio::select! {
-                Some(event) = self.events.recv() => self.on_event(event, link),
+                Some(event) = self.events.recv() => match self.on_routine_check(&event) {
+                    // The rest of the loop looks at all replicas, which for each check would take quadratic time.
+                    Some(check) => {
+                        next = Some(next.map_or(check, |next| next.min(check)));
+                        continue;
+                    }
+                    None => self.on_event(event, link),
+                },
                 () = self.system.changed() => {}
                 how = &mut shutdown, if !self.stopping => match how {
                     Ok(Shutdown::Stop) => self.stopping = true,
@@ -368,38 +373,6 @@ impl AgentLoop {
                 self.launcher.remove(&id, run.as_ref().map(|run| &*run.order));
                 self.release_closures();
             }
-        }
-    }
-
-    /// Ends the agent after its replicas have stopped.
-    async fn stop(&mut self, link: &mut ServerLink) {
-        self.generation.shut_down();
-        link.disconnect().await;
-        self.publish_state(link);
-        link.send_leaving().await;
-        for (_, run) in self.runs.iter() {
-            Groups::remove(&run.order.groups);
-            if let Some(units) = &run.order.units {
-                units.uninstall();
-            }
-            if !run.order.once {
-                // The next agent would take this end for a failure. The record of a job stays, so that it is not run again.
-                let _ = std::fs::remove_file(run.home.process());
-            }
-        }
-        self.remove_mesh();
-        private::clear(&self.launcher.home);
-        let home = self.launcher.home.clone();
-        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&home)).await;
-    }
-
-    /// Ends the agent and leaves its replicas to the next one. Singletons may run on for as long as the change of agents may take.
-    async fn leave(&mut self, link: &mut ServerLink) {
-        self.generation.shut_down();
-        link.disconnect().await;
-        self.publish_state(link);
-        if let Some(until) = link.send_returning().await {
-            self.extend_deadline(until);
         }
     }
 

@@ -3,10 +3,11 @@
 use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
 use icefield_spec::{Port, Revision};
+use tokio::time::Instant;
 
 use super::renderer::RenderPurpose;
-use super::{AgentLoop, CheckedRun, watch_memory};
-use crate::core::{Event, Incarnation};
+use super::{AgentEvent, AgentLoop, CheckedRun, watch_memory};
+use crate::core::{CheckResult, Event, Incarnation};
 use crate::driver::NotStarted;
 use crate::files::RenderedFile;
 use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
@@ -109,6 +110,15 @@ impl AgentLoop {
                 self.update_log_sinks();
             }
         }
+    }
+
+    /// Handles an event if it is only a further good check of a healthy replica, and returns the time of the next check then.
+    pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
+        let AgentEvent::HealthChecked(CheckedRun { id, run, result: CheckResult::Passed, health }) = event else {
+            return None;
+        };
+        self.runs.get_numbered(id, *run)?;
+        Some(self.beginning + self.state.pass_again(id, health, self.now())?)
     }
 
     pub(super) fn on_check_result(&mut self, CheckedRun { id, run, result, health }: CheckedRun) {

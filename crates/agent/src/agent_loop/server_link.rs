@@ -147,6 +147,7 @@ impl AgentLoop {
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );
         link.tasks.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
+        link.tasks.spawn(servers.clone().move_to_leaders());
         link.tasks.spawn(self.generation_follower(&servers, &link).run(events.clone()));
         link.tasks.spawn(self.secret_fetcher(&servers).run(events.clone()));
         if let Some(cache) = cache {

@@ -138,6 +138,15 @@ impl HealthState {
         state
     }
 
+    /// Records a good check of a process whose last one was good too, and returns the time of the next. Does nothing for any other.
+    pub(super) fn pass_again(&mut self, health: &Health, now: Moment) -> Option<Moment> {
+        if self.state() != ReplicaState::Healthy || self.last_failure.is_some() {
+            return None;
+        }
+        self.on_result(CheckResult::Passed, health, now);
+        self.next_check
+    }
+
     /// Returns the time of the next check: soon after the last one at first, then once per interval.
     fn next(&self, health: &Health, now: Moment) -> Moment {
         let gap = self.gap(health, now);

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{Line, ReplicaReport, ReplicaState};
 use icefield_plan::ReplicaId;
-use icefield_spec::{Millis, Revision};
+use icefield_spec::{Health, Millis, Revision};
 
 use super::replica::{Phase, Replica};
 use super::{Event, InitialState, Moment, Timings};
@@ -115,6 +115,15 @@ impl NodeState {
     pub(crate) fn on_event(&mut self, id: &ReplicaId, event: Event, now: Moment) {
         if let Some(replica) = self.replicas.get_mut(id) {
             replica.on_event(event, &self.timings, now);
+        }
+    }
+
+    /// Applies a good health check if that changes nothing but the time of the next one, and returns this time. No decision and no
+    /// report is needed then.
+    pub(crate) fn pass_again(&mut self, id: &ReplicaId, check: &Health, now: Moment) -> Option<Moment> {
+        match &mut self.replicas.get_mut(id)?.phase {
+            Phase::Up { health, .. } => health.pass_again(check, now),
+            _ => None,
         }
     }
 

@@ -73,10 +73,13 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
                 let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
                 Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
             });
-            (peer.as_deref().and_then(round_trips::measure), disk, own.runs.measure(&own.home, max_age))
+            let (path, running) =
+                (peer.as_deref().and_then(round_trips::measure), own.runs.measure(&own.home, max_age));
+            let hardware = super::hardware::read(std::path::Path::new("/sys"));
+            (path, disk, hardware, running)
         });
-        let Ok((path, disk, running)) = measuring.await else { return };
-        (sample.disk, sample.path) = (disk, path.or(sample.path));
+        let Ok((path, disk, hardware, running)) = measuring.await else { return };
+        (sample.disk, sample.hardware, sample.path) = (disk, Some(hardware), path.or(sample.path));
         follow_runs(&mut baselines, &running, began);
         sample.replicas = baselines
             .iter_mut()
@@ -92,7 +95,6 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
         sample.starts = meter.facts().starts.clone().into_iter().collect();
         let proxy = running.keys().find(|id| order.traffic && id.service == *Mesh::NAME);
         sample.traffic = proxy.and_then(|proxy| read_traffic(&meter, proxy)).unwrap_or_default();
-        sample.hardware = Some(super::hardware::read(std::path::Path::new("/sys")));
         match servers.connected().await.call(SendSample, [&meter.node], &sample).await {
             Ok(next) => {
                 meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));

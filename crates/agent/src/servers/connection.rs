@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use icefield_client::Client;
+use icefield_client::{Client, jitter};
 use icefield_spec::Name;
 use tokio::sync::watch;
 
@@ -25,10 +25,12 @@ pub(crate) struct Servers {
     news: watch::Sender<()>,
     /// True while the agent hears of changed endpoints without heartbeats.
     follows_endpoints: Arc<AtomicBool>,
+    /// The URL of the leader, while the server in use asks the agent to move there.
+    leader: watch::Sender<Option<String>>,
 }
 
 impl Servers {
-    /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a fleet spreads over all.
+    /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a large fleet spreads over all.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
         let home = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
         let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().beginning_with(home);
@@ -38,6 +40,7 @@ impl Servers {
             every: watch::Sender::new(None),
             news: watch::Sender::new(()),
             follows_endpoints: Arc::default(),
+            leader: watch::Sender::new(None),
         }
     }
 
@@ -103,6 +106,39 @@ impl Servers {
             // Requests that are still under way must not lead the new client back to the silent server.
             *client = client.clone().beginning_with(client.preferred() + 1);
         });
+    }
+
+    /// Notes the leader that the last answer to a heartbeat names.
+    pub(super) fn set_leader(&self, url: Option<&String>) {
+        if self.leader.borrow().as_ref() != url {
+            self.leader.send_replace(url.cloned());
+        }
+    }
+
+    /// Moves to the leader whenever a server names it, for as long as the future is awaited.
+    ///
+    /// It waits some seconds first, so that a new leader is not met by all agents at once. And it tries the leader, so that no heartbeat
+    /// is lost to one that this node cannot reach.
+    pub(crate) async fn move_to_leaders(self) {
+        const PAUSE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
+        const PATIENCE: Duration = Duration::from_secs(1);
+        let (mut named, mut pause) = (self.leader.subscribe(), PAUSE.0);
+        loop {
+            let leader = named.borrow_and_update().clone();
+            let moved = async {
+                let Some(leader) = leader else { return std::future::pending().await };
+                tokio::time::sleep(jitter(pause)).await;
+                let (client, urls) = (self.client(), self.client().servers());
+                let at = urls.iter().position(|url| *url == leader)?;
+                (client.is_reachable(at, PATIENCE).await && client.servers() == urls).then_some(())?;
+                self.current.send_replace(client.beginning_with(at));
+                Some(())
+            };
+            pause = tokio::select! {
+                moved = moved => if moved.is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) },
+                _ = named.changed() => PAUSE.0,
+            };
+        }
     }
 
     /// Restarts the waiting requests if the client no longer prefers server number `before`. It leaves a server that has no leader.

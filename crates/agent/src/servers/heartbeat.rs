@@ -6,7 +6,7 @@ use icefield_api::{
     AgentUrl, Alive, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkTrouble,
     ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, WatchedNode,
 };
-use icefield_client::{ClientError, Pace};
+use icefield_client::{ClientError, HeartbeatStream, Pace};
 use icefield_plan::{GenerationNumber, ReplicaId};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{mpsc, watch};
@@ -91,7 +91,7 @@ impl Heartbeats {
         let mut announced = None;
         let mut disk = DiskWatch::start(self.data.clone());
         let mut clock = ClockNews::new(self.clock.clone());
-        let mut news = self.servers.news();
+        let (mut news, mut stream) = (self.servers.news(), HeartbeatStream::default());
         report.mark_unchanged();
         loop {
             let (sent, boot, patience) = (Instant::now(), Uptime::now(), pace.patience());
@@ -107,9 +107,15 @@ impl Heartbeats {
                 alarm.at(sent + patience).await;
             };
             let server = self.servers.client().preferred();
+            let sending = async {
+                match alive {
+                    Some(alive) => self.confirm(&mut stream, &alive, every).await,
+                    None => self.send_report(&mut report, &mut disk, &mut clock, number).await,
+                }
+            };
             let answer = tokio::select! {
                 biased;
-                answer = self.send(&mut report, &mut disk, &mut clock, number, alive) => answer.map_err(Some),
+                answer = sending => answer.map_err(Some),
                 () = overdue => Err(None),
             };
             let next = match answer {
@@ -167,6 +173,7 @@ impl Heartbeats {
         if *self.watched.borrow() != reply.watch {
             self.watched.send_replace(reply.watch.clone());
         }
+        self.servers.set_leader(reply.leader.as_ref());
         let content = (reply.generation, reply.trust, reply.servers);
         if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
             // A loop that has ended also closes the report, which ends this task.
@@ -193,23 +200,34 @@ impl Heartbeats {
         self.beginning + align_down(sent + every - self.beginning, every)
     }
 
-    /// Sends the full report. If a server already knows the report with this number, it sends only `alive`.
-    async fn send(
+    /// Confirms the report that a server knows already. `every` is the time between heartbeats.
+    async fn confirm(
+        &self,
+        stream: &mut HeartbeatStream,
+        alive: &Alive,
+        every: Duration,
+    ) -> Result<HeartbeatReply, ClientError> {
+        let client = self.servers.client();
+        if every <= self.timings.heartbeat {
+            return stream.send(&client, &self.node, alive).await;
+        }
+        // The heartbeats of a large fleet are rare, and a stream for each of its agents would cost the servers much memory.
+        *stream = HeartbeatStream::default();
+        client.alive(&self.node, alive).await
+    }
+
+    /// Sends the full report.
+    async fn send_report(
         &self,
         report: &mut watch::Receiver<Report>,
         disk: &mut DiskWatch,
         clock: &mut ClockNews,
         number: u64,
-        alive: Option<Alive>,
     ) -> Result<HeartbeatReply, ClientError> {
-        let client = self.servers.client();
-        if let Some(alive) = alive {
-            return client.alive(&self.node, &alive).await;
-        }
         let (clock, runaway_ppm) = clock.take();
         let heartbeat =
             Heartbeat { clock, runaway_ppm, ..self.heartbeat(&report.borrow_and_update(), disk.full(), number) };
-        client.heartbeat(&self.node, &heartbeat).await
+        self.servers.client().heartbeat(&self.node, &heartbeat).await
     }
 
     /// Sends the last heartbeat of an agent whose replicas have ended or are about to: nobody needs to wait until its lease

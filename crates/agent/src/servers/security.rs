@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use icefield_client::{Http, HttpOptions, Keyring};
 use icefield_pki::{ExpectedPeer, LocalToken};
 
@@ -23,7 +25,11 @@ impl Security {
     pub(crate) fn to_servers(&self) -> Http {
         match self {
             Self::Plain(token) => Http::local(HttpOptions::default(), token),
-            Self::Tls(keyring) => keyring.http(HttpOptions::default(), ExpectedPeer::Server),
+            Self::Tls(keyring) => {
+                // A connection counts as idle from the start of its last request, even if that goes on. The next one would open another.
+                let options = HttpOptions { idle: Duration::from_secs(90), ..HttpOptions::default() };
+                keyring.http(options, ExpectedPeer::Server)
+            }
         }
     }
 }

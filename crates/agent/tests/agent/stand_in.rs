@@ -122,6 +122,7 @@ fn reply((generation, _, endpoints, fence): &Shared, known: &EndpointRevisions, 
     HeartbeatReply {
         watch: None,
         time: None,
+        leader: None,
         generation,
         every,
         lease,

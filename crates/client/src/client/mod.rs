@@ -8,6 +8,7 @@
 mod calls;
 mod closure_peers;
 mod error;
+mod heartbeat_stream;
 mod logs;
 mod packages;
 mod request;
@@ -27,6 +28,7 @@ use icefield_spec::Timestamp;
 use tokio::sync::OnceCell;
 
 pub use self::error::ClientError;
+pub use self::heartbeat_stream::HeartbeatStream;
 pub use self::logs::{LogLine, LogLines, LogRequest, LogStream};
 pub use self::session::{Session, SessionError};
 pub use self::telemetry::{MetricsOf, TracedGeneration};
@@ -156,6 +158,13 @@ impl Client {
     /// Returns the index of the server that the next request goes to first.
     pub fn preferred(&self) -> usize {
         self.preferred.load(Ordering::Relaxed) % self.servers().len().max(1)
+    }
+
+    /// Returns true if server number `at` answers within `patience`. The connection stays open for further requests.
+    pub async fn is_reachable(&self, at: usize, patience: Duration) -> bool {
+        let Some(url) = self.servers().get(at).map(|server| format!("{server}/healthz")) else { return false };
+        let answer = self.http.client().get(url).timeout(patience).send().await;
+        answer.is_ok_and(|answer| answer.status().is_success())
     }
 
     /// Returns the URLs of the servers.

@@ -17,6 +17,7 @@ use super::admission::{Admitted, BodyBudget};
 use super::app::App;
 use super::blocking::may_block;
 use super::body;
+use super::duplex;
 use super::failure::{Failure, is_maybe_done, is_retryable};
 use super::forward::{self, ForwardError};
 use super::guard::{body_budget, guard};
@@ -26,7 +27,6 @@ use super::limits::body_limit;
 use super::parse_memory::ParsePermit;
 use super::reading::is_stale;
 use super::requester::Requester;
-use super::sessions;
 
 /// Has a request answered by the leader, which is this server or another one. A client that accepts an answer that may
 /// be out of date gets this server's own.
@@ -38,8 +38,8 @@ pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
     let operation = route.operation;
     let (mut parts, body) = request.into_parts();
     let requester = Arc::new(Requester::of(app, &parts).await);
-    if operation.kind == RequestKind::Session {
-        return Box::pin(sessions::dispatch(app, route, Request::from_parts(parts, body), &requester)).await;
+    if operation.is_duplex {
+        return Box::pin(duplex::dispatch(app, route, Request::from_parts(parts, body), &requester)).await;
     }
     let (admitted, parsed, body) = match admit(app, operation, &parts, &requester, body).await {
         Ok(admitted) => admitted,

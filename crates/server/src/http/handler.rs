@@ -8,7 +8,7 @@ use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use icefield_api::{EndpointNews, FilePart, Operation, SessionRequest, Text, TypedOperation};
+use icefield_api::{Alive, EndpointNews, FilePart, Operation, SessionRequest, Text, TypedOperation};
 use icefield_cluster::PreparedNews;
 
 use super::app::App;
@@ -61,6 +61,7 @@ impl Reads<()> for Uri {}
 impl Reads<()> for Sender {}
 impl Reads<()> for Write {}
 impl Reads<SessionRequest> for Body {}
+impl Reads<Alive> for Body {}
 impl Reads<FilePart> for Bytes {}
 impl<T> Reads<T> for JsonWrite<T> {}
 impl<T> Reads<T> for JsonBody<T> {}

@@ -1,6 +1,6 @@
 //! The HTTP API that every server serves, and the messages between the servers, on one port.
 //!
-//! Every request under `/v1` is answered by the leader (`dispatch`, `forward`), so that an answer is true for the whole
+//! Every request under `/v1` is answered by the leader (`dispatch`, `duplex`, `forward`), so that an answer is true for the whole
 //! group. A client can also accept the state of the server that it asks (`reading`), and agents are answered by the
 //! server that they are connected to (`crate::relay`). A request that changes something
 //! has an idempotency key and is carried out once (`write`). The operations are declared in `icefield_api::operations`,
@@ -30,6 +30,7 @@ mod cluster;
 mod compute_limit;
 mod declarations;
 mod dispatch;
+mod duplex;
 mod endpoints;
 mod enrol;
 mod failure;
@@ -38,6 +39,7 @@ mod git;
 mod guard;
 mod handler;
 mod headers;
+mod heartbeats;
 mod jobs;
 mod joining_names;
 mod limits;

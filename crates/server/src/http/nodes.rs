@@ -4,11 +4,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
-use icefield_api::{
-    Alive, DrainReport, ErrorCode, Heartbeat, HeartbeatReply, NodeAction, NodeAnswer, NodeHistory, NodeMessage,
-    NodeStatus, PastGeneration, RelayAnswer, RelayBatch,
-};
-use icefield_cluster::observe::{Observations, check_reach};
+use icefield_api::{DrainReport, ErrorCode, NodeAction, NodeHistory, NodeStatus, PastGeneration};
+use icefield_cluster::observe::Observations;
 use icefield_cluster::{Command, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::Leader;
@@ -16,11 +13,9 @@ use icefield_spec::Name;
 
 use super::agents::AgentClient;
 use super::app::{App, name};
-use super::body::JsonBody;
 use super::failure::Failure;
 use super::headers::TRACES_OF_REPLICAS;
 use super::reading::{Answer, Encoded, Read};
-use super::sender::Sender;
 use super::watch::{self, IndexSource, Watch};
 use super::write::JsonWrite;
 
@@ -155,51 +150,4 @@ async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Re
         return Err(Failure::not_leader());
     }
     Ok(offered(&state, node) != after)
-}
-
-/// Processes an agent's report.
-pub(crate) async fn heartbeat(
-    State(app): State<Arc<App>>,
-    Path(node): Path<String>,
-    sender: Sender,
-    body: JsonBody<Heartbeat>,
-) -> Result<Json<HeartbeatReply>, Failure> {
-    let (node, bytes) = (name(&node)?, body.bytes());
-    let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
-    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
-        .map_err(|refusal| Failure::invalid(refusal.to_string()))?;
-    reply(&app, app.relay.pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?)
-}
-
-/// Records that an agent's last report is still true.
-pub(crate) async fn alive(
-    State(app): State<Arc<App>>,
-    Path(node): Path<String>,
-    body: JsonBody<Alive>,
-) -> Result<Json<HeartbeatReply>, Failure> {
-    let (node, bytes) = (name(&node)?, body.bytes());
-    let alive = body.parse().await?;
-    match app.relay.own_reply(&app, &node, &alive).await {
-        Some(own) => Ok(with_time(&app, own)),
-        None => reply(&app, app.relay.pass_on(&app, node, NodeMessage::Alive(alive), bytes).await?),
-    }
-}
-
-fn with_time(app: &App, reply: HeartbeatReply) -> Json<HeartbeatReply> {
-    Json(HeartbeatReply { time: Some(app.clock.reading()), ..reply })
-}
-
-fn reply(app: &App, answer: NodeAnswer) -> Result<Json<HeartbeatReply>, Failure> {
-    match answer {
-        NodeAnswer::Heard(reply) | NodeAnswer::Vouched(reply) => Ok(with_time(app, *reply)),
-        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
-    }
-}
-
-/// Answers the messages that another server passes on.
-pub(crate) async fn relay(
-    State(app): State<Arc<App>>,
-    body: JsonBody<RelayBatch>,
-) -> Result<Json<RelayAnswer>, Failure> {
-    crate::relay::answer(&app, body.parse().await?).await.map(Json)
 }

@@ -13,9 +13,9 @@ use super::failure::Failure;
 use super::guard::front;
 use super::handler::{Route, route};
 use super::{
-    autoscale, bases, closures, cluster, declarations, endpoints, enrol, git, jobs, live, login, mesh, metrics, nodes,
-    packages, peers, reach, rebalance, rollouts, scale, secrets, series, servers, services, sessions, specs, trust,
-    usage, volume_moves, volumes,
+    autoscale, bases, closures, cluster, declarations, endpoints, enrol, git, heartbeats, jobs, live, login, mesh,
+    metrics, nodes, packages, peers, reach, rebalance, rollouts, scale, secrets, series, servers, services, sessions,
+    specs, trust, usage, volume_moves, volumes,
 };
 
 /// The OpenAPI document. It is created only once, because it never changes.
@@ -64,7 +64,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ListBaseRollouts, bases::history),
         route(SteerBaseRollout, bases::steer),
         route(GetNodePlan, nodes::plan),
-        route(SendHeartbeat, nodes::heartbeat),
+        route(SendHeartbeat, heartbeats::report),
         route(ListVolumes, volumes::list),
         route(ReleaseVolumes, volumes::release),
         route(UseVolumes, volumes::choose),
@@ -100,7 +100,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(SendPackage, packages::receive),
         route(GetPackageInfo, packages::info),
         route(GetPackage, packages::files),
-        route(ConfirmHeartbeat, nodes::alive),
+        route(ConfirmHeartbeat, heartbeats::alive),
         route(ListRepositories, git::repositories),
         route(GetRepository, git::repository),
         route(ChangeRepository, git::change),
@@ -127,9 +127,10 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetCaller, live::caller),
         route(GetLoginOptions, login::options),
         route(LogIn, login::log_in),
-        route(Relay, nodes::relay),
+        route(Relay, heartbeats::relay),
         route(WatchEndpoints, endpoints::watch),
         route(ReportUnreachable, reach::report),
+        route(StreamHeartbeats, heartbeats::stream),
     ]
 }
 

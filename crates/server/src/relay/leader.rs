@@ -93,6 +93,7 @@ impl Intake {
             servers: self.servers,
             watch: seen.watched_by(state, node),
             time: None,
+            leader: None,
         });
         if registration.is_some() || state.has_singletons(node.as_str()) {
             return Ok(Remainder::Agreement(reply, registration.map(Box::new)));

@@ -74,6 +74,7 @@ impl VouchedNodes {
             servers: None,
             watch: vouched.watch.clone(),
             time: None,
+            leader: None,
         })
     }
 

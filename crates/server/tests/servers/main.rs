@@ -6,6 +6,7 @@ mod formats;
 mod full_disk;
 mod group;
 mod harness;
+mod heartbeats;
 mod load;
 mod membership;
 mod relay;

@@ -181,6 +181,22 @@ fn incarnation(unit: &Unit) -> Incarnation {
 }
 
 #[test]
+fn a_good_check_needs_no_decision_only_after_another_good_one() {
+    let (mut world, id) = (World::new(plan(&[("web/0", &unit(1, Some(health())))])), "web/0".parse().unwrap());
+    let pass_again = |world: &mut World| world.state.pass_again(&id, &health(), world.now).map(|next| next.as_millis());
+    world.act();
+    world.on_event("web/0", started());
+    assert_eq!((world.act(), pass_again(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
+    world.on_event("web/0", good());
+    assert_eq!(world.at(1_000), ["probe web/0"]);
+    assert_eq!((pass_again(&mut world), world.due()), (Some(2_000), Some(2_000)));
+    assert_eq!(world.at(2_000), ["probe web/0"]);
+    world.on_event("web/0", bad("refused"));
+    assert_eq!(world.at(3_000), ["probe web/0"]);
+    assert_eq!(pass_again(&mut world), None, "its message has to go");
+}
+
+#[test]
 fn a_run_of_an_earlier_agent_goes_on_with_the_volumes_that_it_has() {
     let unit = unit(1, None);
     let text = format!(r#"{{"revision":"{}","ports":{{}},"address":"10.0.0.1"}}"#, unit.revision());

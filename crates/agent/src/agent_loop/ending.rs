@@ -1,0 +1,42 @@
+//! The part of the agent's loop that ends the agent, with its replicas or without them.
+
+use icefield_cgroup::Groups;
+
+use super::AgentLoop;
+use super::server_link::ServerLink;
+use crate::driver::shut_down_drivers;
+use crate::secrets::private;
+
+impl AgentLoop {
+    /// Ends the agent after its replicas have stopped.
+    pub(super) async fn stop(&mut self, link: &mut ServerLink) {
+        self.generation.shut_down();
+        link.disconnect().await;
+        self.publish_state(link);
+        link.send_leaving().await;
+        for (_, run) in self.runs.iter() {
+            Groups::remove(&run.order.groups);
+            if let Some(units) = &run.order.units {
+                units.uninstall();
+            }
+            if !run.order.once {
+                // The next agent would take this end for a failure. The record of a job stays, so that it is not run again.
+                let _ = std::fs::remove_file(run.home.process());
+            }
+        }
+        self.remove_mesh();
+        private::clear(&self.launcher.home);
+        let home = self.launcher.home.clone();
+        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&home)).await;
+    }
+
+    /// Ends the agent and leaves its replicas to the next one. Singletons may run on for as long as the change of agents may take.
+    pub(super) async fn leave(&mut self, link: &mut ServerLink) {
+        self.generation.shut_down();
+        link.disconnect().await;
+        self.publish_state(link);
+        if let Some(until) = link.send_returning().await {
+            self.extend_deadline(until);
+        }
+    }
+}

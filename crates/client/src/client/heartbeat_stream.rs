@@ -1,0 +1,92 @@
+//! Heartbeats as lines in one lasting request. A request for each would be most of the work of an idle agent and of its server.
+
+use std::time::{Duration, Instant};
+
+use icefield_api::operations::StreamHeartbeats;
+use icefield_api::{Alive, HeartbeatReply};
+use icefield_spec::Name;
+use reqwest::Response;
+use tokio::io::{AsyncWriteExt, DuplexStream};
+
+use super::{Client, ClientError};
+
+/// Sends the confirmations of one agent's reports: in a stream to the client's preferred server where that works, and else as
+/// requests of their own.
+#[derive(Debug, Default)]
+pub struct HeartbeatStream {
+    open: Option<OpenStream>,
+    /// The last time at which a stream was used or tried.
+    used: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct OpenStream {
+    server: String,
+    /// The state of the certificates that its connection was made with; see [`crate::Http::replacements`].
+    certificates: u64,
+    heartbeats: DuplexStream,
+    answers: Response,
+}
+
+impl HeartbeatStream {
+    /// The time after the end of a stream in which no other is opened.
+    const PAUSE: Duration = Duration::from_secs(5);
+
+    /// Does the same as [`Client::alive`]. If the future is dropped, the stream ends, so no answer is taken for that of a later heartbeat.
+    ///
+    /// # Errors
+    /// As for [`Client::alive`].
+    pub async fn send(&mut self, client: &Client, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
+        match self.try_stream(client, node, alive).await {
+            Some(reply) => Ok(reply),
+            None => client.alive(node, alive).await,
+        }
+    }
+
+    /// Returns true if the last heartbeat was answered in a stream.
+    pub const fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    async fn try_stream(&mut self, client: &Client, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
+        let (servers, certificates) = (client.servers(), client.http.replacements());
+        let server = servers.get(client.preferred())?;
+        let open = self.open.take().filter(|open| open.server == *server && open.certificates == certificates);
+        if open.is_none() && self.used.is_some_and(|used| used.elapsed() < Self::PAUSE) {
+            return None;
+        }
+        self.used = Some(Instant::now());
+        let mut open = match open {
+            Some(mut open) => {
+                let mut line = serde_json::to_vec(alive).ok()?;
+                line.push(b'\n');
+                open.heartbeats.write_all(&line).await.ok()?;
+                open
+            }
+            None => {
+                let call = client.prepare(StreamHeartbeats, [node], alive).ok()?.timeout(None).with_stream();
+                let answers = call.request.send(&client.http.client(), server, client.token.as_deref()).await.ok();
+                let answers = answers.filter(|answers| answers.status().is_success())?;
+                OpenStream { server: server.clone(), certificates, heartbeats: call.request.take_stream()?, answers }
+            }
+        };
+        let reply = open.read_answer().await?;
+        self.open = Some(open);
+        Some(reply)
+    }
+}
+
+impl OpenStream {
+    /// The most bytes of an answer. Those in a stream have no endpoints.
+    const LONGEST: usize = 16 << 10;
+
+    /// Reads the answer to the last heartbeat; `None` if the stream has ended, or has anything else.
+    async fn read_answer(&mut self) -> Option<HeartbeatReply> {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") {
+            let chunk = self.answers.chunk().await.ok()?;
+            line.extend_from_slice(&chunk.filter(|chunk| line.len() + chunk.len() <= Self::LONGEST)?);
+        }
+        serde_json::from_slice(&line).ok()
+    }
+}

@@ -1,0 +1,95 @@
+//! Requests whose body goes on while the answer is sent: sessions with replicas, and streams of heartbeats.
+
+use std::io;
+use std::sync::Arc;
+
+use axum::body::{Body, BodyDataStream};
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::stream::MapErr;
+use icefield_cluster::state::RELAYED;
+use icefield_raft::Leader;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt};
+use tokio_util::io::StreamReader;
+
+use super::admission::BodyBudget;
+use super::app::App;
+use super::failure::Failure;
+use super::forward::{self, ForwardError};
+use super::guard::guard;
+use super::handler::Route;
+use super::headers::FORWARDED;
+use super::limits::BODY_PAUSE;
+use super::requester::Requester;
+
+/// Has a request answered by the leader, or by this server if it is one that agents relay. It cannot be repeated, so it is sent only once.
+pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
+    let operation = route.operation;
+    let admitted = requester.claim_place(request.extensions()).and_then(|()| {
+        app.admission.check(operation.kind, requester)?;
+        app.admission.admit(operation.kind, app.admission.body(BodyBudget::Known, requester))
+    });
+    let admitted = match admitted {
+        Ok(admitted) => admitted,
+        Err(failure) => return failure.into_response(),
+    };
+    let answer = match operation.is_relayed {
+        true if app.group.state().await.commands >= RELAYED => guard(app, route, request).await,
+        true => Failure::not_leader().into_response(),
+        false => leaders_answer(app, route, request).await.unwrap_or_else(IntoResponse::into_response),
+    };
+    app.admission.charge_until_sent(admitted, operation.kind, answer)
+}
+
+async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
+    let mut leader = app.group.leader();
+    let known = leader.wait_for(|leader| *leader != Leader::Nobody);
+    let leader = match tokio::time::timeout(app.timings.leader_timeout, known).await {
+        Ok(Ok(leader)) => leader.clone(),
+        Ok(Err(_)) | Err(_) => Leader::Nobody,
+    };
+    match leader {
+        Leader::Me(_) => Ok(guard(app, route, request).await),
+        _ if request.headers().contains_key(FORWARDED) => Err(Failure::not_leader()),
+        Leader::Nobody => Err(Failure::leaderless(&app.peer_reports.silent())),
+        Leader::Other(member) => {
+            let (parts, body) = request.into_parts();
+            let body = reqwest::Body::wrap_stream(body.into_data_stream());
+            let answer = forward::forward(app, &member, route.operation, &parts, body).await;
+            answer.map_err(|(ForwardError::NotSent | ForwardError::Lost)| Failure::not_leader())
+        }
+    }
+}
+
+type Chunks = MapErr<BodyDataStream, fn(axum::Error) -> io::Error>;
+
+/// The body of a request, read line by line.
+pub(super) struct RequestLines(StreamReader<Chunks, Bytes>);
+
+impl RequestLines {
+    pub(super) fn new(body: Body) -> Self {
+        Self(StreamReader::new(body.into_data_stream().map_err(io::Error::other as _)))
+    }
+
+    /// Reads a line with its end.
+    ///
+    /// # Errors
+    /// The line has more than `longest` bytes, or is not complete within [`BODY_PAUSE`].
+    pub(super) async fn next(&mut self, longest: usize) -> Result<Vec<u8>, Failure> {
+        let (mut line, mut start) = (Vec::new(), (&mut self.0).take(longest as u64));
+        match tokio::time::timeout(BODY_PAUSE, start.read_until(b'\n', &mut line)).await {
+            Ok(Ok(_)) if line.ends_with(b"\n") => Ok(line),
+            _ => Err(Failure::invalid(format!(
+                "the body must begin with a line of JSON of at most {} KiB",
+                longest >> 10
+            ))),
+        }
+    }
+
+    /// Returns the bytes after the last line that was read.
+    pub(super) fn into_rest(self) -> impl AsyncRead {
+        self.0
+    }
+}

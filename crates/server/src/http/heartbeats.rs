@@ -1,0 +1,136 @@
+//! The heartbeats of agents: full reports, and confirmations of the last one, singly or in a stream.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use futures_util::stream::{iter, unfold};
+use icefield_api::{Alive, ErrorCode, Heartbeat, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch};
+use icefield_cluster::access::Caller;
+use icefield_cluster::observe::check_reach;
+use icefield_raft::Leader;
+use icefield_spec::Name;
+
+use super::app::{App, name};
+use super::body::JsonBody;
+use super::duplex::RequestLines;
+use super::failure::Failure;
+use super::sender::Sender;
+
+/// The most nodes of a fleet whose agents are sent to the leader. Followers get too few heartbeats from so few to fill batches, so
+/// their detour only doubles the work.
+const FEW_NODES: usize = 500;
+
+/// Processes an agent's report.
+pub(crate) async fn report(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    sender: Sender,
+    body: JsonBody<Heartbeat>,
+) -> Result<Json<HeartbeatReply>, Failure> {
+    let (node, bytes) = (name(&node)?, body.bytes());
+    let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
+    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
+        .map_err(|refusal| Failure::invalid(refusal.to_string()))?;
+    let reply = pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
+    Ok(Json(complete(&app, reply).await))
+}
+
+/// Records that an agent's last report is still true.
+pub(crate) async fn alive(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    body: JsonBody<Alive>,
+) -> Result<Json<HeartbeatReply>, Failure> {
+    let (node, bytes) = (name(&node)?, body.bytes());
+    confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
+}
+
+/// Does the same for each line of the body, and answers each with a line.
+///
+/// The answer simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
+/// errors and the limits of all others.
+pub(crate) async fn stream(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    sender: Sender,
+    body: Body,
+) -> Result<Response, Failure> {
+    let mut ends = app.ends.clone();
+    let mut heartbeats = StreamedHeartbeats { node: name(&node)?, app, sender, lines: RequestLines::new(body) };
+    let Some(first) = heartbeats.answer_next().await? else { return Ok(().into_response()) };
+    let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.answer_next().await.ok()??, heartbeats)));
+    let answers = iter([first]).chain(rest).take_until(async move { drop(ends.wait_for(|ends| *ends).await) });
+    Ok(Body::from_stream(answers.map(Ok::<_, Infallible>)).into_response())
+}
+
+/// The heartbeats in the body of one request.
+struct StreamedHeartbeats {
+    app: Arc<App>,
+    node: Name,
+    sender: Sender,
+    lines: RequestLines,
+}
+
+impl StreamedHeartbeats {
+    /// The most bytes of a heartbeat's line.
+    const LONGEST: usize = 1 << 10;
+
+    /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
+    async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let line = self.lines.next(Self::LONGEST).await?;
+        let alive = serde_json::from_slice(&line)
+            .map_err(|error| Failure::invalid(format!("a line of the body is no heartbeat: {error}")))?;
+        // The machine may have been removed since the stream began.
+        let Sender { caller, presented, .. } = &self.sender;
+        if Caller::of(&self.app.group.state().await.trust, presented, None, self.app.clock.now()) != *caller {
+            return Ok(None);
+        }
+        let reply = confirm(&self.app, &self.node, alive, line.len()).await?;
+        // Endpoints can be large, and nobody is charged for the memory of an unread line.
+        let answer = reply.endpoints.is_empty().then(|| serde_json::to_vec(&reply).ok()).flatten();
+        Ok(answer.map(|mut answer| {
+            answer.push(b'\n');
+            answer
+        }))
+    }
+}
+
+/// Answers a confirmation of `bytes` bytes.
+async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, Failure> {
+    let reply = match app.relay.own_reply(app, node, &alive).await {
+        Some(own) => own,
+        None => pass_on(app, node.clone(), NodeMessage::Alive(alive), bytes).await?,
+    };
+    Ok(complete(app, reply).await)
+}
+
+async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, Failure> {
+    match app.relay.pass_on(app, node, message, bytes).await? {
+        NodeAnswer::Heard(reply) | NodeAnswer::Vouched(reply) => Ok(*reply),
+        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
+    }
+}
+
+/// Adds the parts of an answer that depend on the server that gives it.
+async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
+    let state = app.group.state().await;
+    let is_small = state.nodes.len().max(state.trust.enrolled.len()) <= FEW_NODES;
+    let leader = match &*app.group.leader().borrow() {
+        Leader::Other(member) if is_small => Some(member.api.clone()),
+        _ => None,
+    };
+    HeartbeatReply { time: Some(app.clock.reading()), leader, ..reply }
+}
+
+/// Answers the messages that another server passes on.
+pub(crate) async fn relay(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RelayBatch>,
+) -> Result<Json<RelayAnswer>, Failure> {
+    crate::relay::answer(&app, body.parse().await?).await.map(Json)
+}

@@ -1,0 +1,85 @@
+//! Heartbeats in a stream.
+
+use std::time::{Duration, Instant};
+
+use icefield_api::{Alive, Heartbeat};
+use icefield_client::{Client, HeartbeatStream};
+use icefield_spec::Name;
+
+use crate::harness::{Group, heartbeat, request, send_with, two_replicas_placed};
+
+/// Sends a report, and returns its confirmation and a stream that is open.
+async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, HeartbeatStream) {
+    let (alive, began) = (Alive::new(report.started, report.number), Instant::now());
+    loop {
+        let mut stream = HeartbeatStream::default();
+        client.heartbeat(node, report).await.unwrap();
+        stream.send(client, node, &alive).await.unwrap();
+        // Servers take streams only once they know that all of them can.
+        if stream.is_open() {
+            return (alive, stream);
+        }
+        assert!(began.elapsed() < Duration::from_secs(20), "no stream is opened");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[test]
+fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
+    let mut group = Group::start(3);
+    let (leader, node) = (group.leader(), Name::new("n1").unwrap());
+    let follower = (leader + 1) % 3;
+    let client = group.client().staying().beginning_with(follower);
+    let (alive, mut stream) = group.block_on(async {
+        group.client().apply(&request(0)).await.unwrap();
+        let (alive, mut stream) = streaming(&client, &node, &heartbeat()).await;
+        // This is longer than the lease.
+        for _ in 0..15 {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let reply = stream.send(&client, &node, &alive).await.unwrap();
+            assert!(stream.is_open() && !reply.unknown && reply.time.is_some());
+            assert_eq!(reply.leader, Some(group.url(leader)), "the fleet is small");
+        }
+        let events = group.client().events(None, Duration::ZERO).await.unwrap().events;
+        assert!(!events.iter().any(|event| event.message.starts_with("lost")), "{events:?}");
+        assert!(stream.send(&client, &node, &Alive { number: 99, ..alive }).await.unwrap().unknown);
+        (alive, stream)
+    });
+    let began = Instant::now();
+    group.end(follower);
+    assert!(began.elapsed() < Duration::from_secs(3), "the server does not wait for the stream");
+    group.block_on(stream.send(&client, &node, &alive)).unwrap();
+    assert!(!stream.is_open());
+}
+
+#[test]
+fn endpoints_come_in_a_request_of_their_own() {
+    let group = Group::start(1);
+    let (client, node) = (group.client(), Name::new("n1").unwrap());
+    group.block_on(async {
+        two_replicas_placed(&group).await;
+        let (alive, mut stream) = streaming(&client, &node, &heartbeat()).await;
+        let report =
+            Heartbeat { number: alive.number + 1, endpoints: [("web".parse().unwrap(), None)].into(), ..heartbeat() };
+        client.heartbeat(&node, &report).await.unwrap();
+        let reply = stream.send(&client, &node, &Alive { number: report.number, ..alive }).await.unwrap();
+        assert_eq!((reply.endpoints.len(), reply.leader, stream.is_open()), (1, None, false));
+    });
+}
+
+#[test]
+fn a_stream_ends_at_the_first_line_that_is_no_heartbeat() {
+    let group = Group::start(1);
+    let good = group.block_on(async {
+        group.client().apply(&request(0)).await.unwrap();
+        serde_json::to_string(&streaming(&group.client(), &Name::new("n1").unwrap(), &heartbeat()).await.0).unwrap()
+    });
+    let send = |body: String| {
+        group.block_on(send_with(format!("{}/v1/nodes/n1/alive/stream", group.url(0)), "POST", &body, &[]))
+    };
+    assert_eq!(send(format!("{good}\n").repeat(3)).text.lines().count(), 3);
+    for bad in ["junk\n".to_owned(), "\n".to_owned(), format!("{}{good}\n", " ".repeat(1_024))] {
+        assert_eq!(send(format!("{bad}{good}\n")).status, 400, "{bad:?}");
+        assert_eq!(send(format!("{good}\n{bad}{good}\n")).text.lines().count(), 1, "{bad:?}");
+    }
+}

@@ -1,0 +1,68 @@
+//! The way of heartbeats in a small fleet with TLS: in a stream, to the leader.
+
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use icefield_api::Alive;
+use icefield_client::{Client, HeartbeatStream, HttpOptions, IdentityFolder, Keyring};
+use icefield_pki::ExpectedPeer;
+use icefield_spec::{Name, Timestamp};
+
+use crate::common::secure::{SecureCluster, wait_for};
+
+/// Returns true if the agent of `node` sends anything to the server at `address` within a second and a half.
+fn talks_to(cluster: &SecureCluster, node: &str, address: &str) -> bool {
+    let sockets = Command::new("ss").args(["-HOtinp", "dst", address]).output().unwrap().stdout;
+    let own = format!("pid={},", cluster.pid(node));
+    String::from_utf8_lossy(&sockets).lines().filter(|socket| socket.contains(&own)).any(|socket| {
+        let millis = socket.split_whitespace().find_map(|field| field.strip_prefix("lastsnd:"));
+        millis.map_or(0, |millis| millis.parse().unwrap()) < 1_500
+    })
+}
+
+#[test]
+fn agents_move_to_the_leader_and_outlast_one_that_stands_still_with_ss() {
+    icefield_lab::sharing::alone();
+    let (mut cluster, nodes) = (SecureCluster::start(), ["n1", "n2", "n3", "n4"]);
+    cluster.add_server("s2");
+    cluster.add_server("s3");
+    for node in nodes {
+        let token = cluster.token(&["join-token", "create", "--node", node]);
+        cluster.agent(node, &["s1", "s2", "s3"], &["--join", &token]);
+    }
+    cluster.until_heard(&nodes);
+    let addresses = ["s1", "s2", "s3"].map(|server| cluster.address(server));
+    let all_talk_to = |wanted: &dyn Fn([bool; 3]) -> bool| {
+        nodes.iter().all(|node| wanted(addresses.each_ref().map(|address| talks_to(&cluster, node, address))))
+    };
+    wait_for("all at the first leader", || all_talk_to(&|servers| servers == [true, false, false]));
+    let pid = cluster.pid("s1").to_string();
+    let signal = |signal: &str| assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+    signal("-STOP");
+    // This is longer than the lease.
+    sleep(Duration::from_secs(4));
+    let is_at = |server: usize| all_talk_to(&|[_, second, third]| [second, third] == [server == 2, server == 3]);
+    wait_for("all at the next leader", || is_at(2) || is_at(3));
+    signal("-CONT");
+    let events = cluster.environment.json(["events", "--json"]);
+    let is_lost = |event: &serde_json::Value| event["message"].as_str().unwrap().starts_with("lost");
+    assert!(!events["events"].as_array().unwrap().iter().any(is_lost), "{events:#}");
+}
+
+#[test]
+fn the_stream_of_a_removed_machine_ends() {
+    let mut cluster = SecureCluster::start();
+    cluster.join(&["n1"]);
+    cluster.kill("n1");
+    let keyring = Keyring::new(IdentityFolder::new(cluster.data("n1")).load().unwrap().unwrap());
+    let client = Client::over(keyring.http(HttpOptions::default(), ExpectedPeer::Server), [cluster.url("s1")]);
+    // An agent that has started after the removal may join again, so only its certificate speaks against this one.
+    let (node, alive) = (Name::new("n1").unwrap(), Alive::new(Timestamp::from_millis(4_000_000_000_000), 1));
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let mut stream = HeartbeatStream::default();
+    wait_for("a stream", || runtime.block_on(stream.send(&client, &node, &alive)).is_ok() && stream.is_open());
+    cluster.environment.ok(["node", "remove", "n1", "--force"]);
+    let refusal = runtime.block_on(stream.send(&client, &node, &alive)).unwrap_err().to_string();
+    assert!(refusal.contains("no longer valid"), "{refusal}");
+}
