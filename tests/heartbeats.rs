@@ -50,19 +50,39 @@ fn agents_move_to_the_leader_and_outlast_one_that_stands_still_with_ss() {
     assert!(!events["events"].as_array().unwrap().iter().any(is_lost), "{events:#}");
 }
 
-#[test]
-fn the_stream_of_a_removed_machine_ends() {
+/// Opens a stream with the certificate of a node whose agent is dead. Returns the refusal of its first heartbeat after `exclude`.
+fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
     let keyring = Keyring::new(IdentityFolder::new(cluster.data("n1")).load().unwrap().unwrap());
-    let client = Client::over(keyring.http(HttpOptions::default(), ExpectedPeer::Server), [cluster.url("s1")]);
-    // An agent that has started after the removal may join again, so only its certificate speaks against this one.
+    let options = HttpOptions { idle: Duration::from_secs(600), ..HttpOptions::default() };
+    let client = Client::over(keyring.http(options, ExpectedPeer::Server), [cluster.url("s1")]);
+    // An agent that has started after a removal may join again, so only its certificate speaks against this one.
     let (node, alive) = (Name::new("n1").unwrap(), Alive::new(Timestamp::from_millis(4_000_000_000_000), 1));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let mut stream = HeartbeatStream::default();
     wait_for("a stream", || runtime.block_on(stream.send(&client, &node, &alive)).is_ok() && stream.is_open());
-    cluster.environment.ok(["node", "remove", "n1", "--force"]);
-    let refusal = runtime.block_on(stream.send(&client, &node, &alive)).unwrap_err().to_string();
+    exclude(&cluster);
+    runtime.block_on(stream.send(&client, &node, &alive)).unwrap_err().to_string()
+}
+
+#[test]
+fn the_connection_of_a_removed_machine_gets_nothing_more() {
+    let refusal = refusal_after(|cluster| drop(cluster.environment.ok(["node", "remove", "n1", "--force"])));
     assert!(refusal.contains("no longer valid"), "{refusal}");
+}
+
+#[test]
+fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
+    let refusal = refusal_after(|cluster| {
+        cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
+        for phase in ["spreading", "renewing"] {
+            cluster.until("it waits only for n1", &["ca", "status", "--json"], |answer| {
+                answer["phase"] == phase && answer["waits_for"] == serde_json::json!(["node/n1"])
+            });
+            cluster.environment.ok(["ca", "rotate", "--finish", "--yes"]);
+        }
+    });
+    assert!(refusal.contains("the authority of this machine's certificate was replaced"), "{refusal}");
 }

@@ -35,9 +35,18 @@ impl Chain {
     /// Creates a chain from the certificates that a peer has sent in a handshake. TLS must have verified them.
     ///
     /// # Errors
-    /// The authority's certificate is missing, or the first one names no identity.
+    /// The authority's certificate is missing or has not signed the first one, or the first one names no identity.
     pub fn of_peer(certificates: &[CertificateDer<'_>]) -> Result<Self, PkiError> {
-        Self::new(certificates.iter().map(|one| one.clone().into_owned()).collect())
+        let chain = Self::new(certificates.iter().map(|one| one.clone().into_owned()).collect())?;
+        // TLS accepts the signature of any trusted authority, whichever one the peer has sent.
+        let parsed = |at: usize| Some(X509Certificate::from_der(&chain.certificates[at]).ok()?.1);
+        let is_issued = |(leaf, authority): (X509Certificate<'_>, X509Certificate<'_>)| {
+            leaf.verify_signature(Some(authority.public_key())).is_ok()
+        };
+        if !parsed(0).zip(parsed(1)).is_some_and(is_issued) {
+            return Err(PkiError::unreadable("the certificate chain", "its authority has not issued it"));
+        }
+        Ok(chain)
     }
 
     pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, PkiError> {

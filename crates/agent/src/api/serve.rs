@@ -210,10 +210,17 @@ mod tests {
             let answer = client.get(&url).send().await.unwrap();
             (answer.status().as_u16(), answer.text().await.unwrap().len())
         };
+        assert_eq!(ask().await, (200, 2));
+        // The client needs time to return the connection to its pool.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let next = Bundle::from(&Authority::create(&name("shop"), now).unwrap());
+        keyring.update(|content| content.bundle = next);
+        assert_eq!(ask().await.0, 403, "its authority is not trusted");
+        keyring.update(|content| content.bundle = Bundle::from(&authority));
+
         let mut followed = client.get(format!("{url}/log")).send().await.unwrap();
         assert!(followed.chunk().await.unwrap().is_some());
         assert_eq!(ask().await, (200, 2));
-        // The client needs time to return the connection to its pool.
         tokio::time::sleep(Duration::from_millis(50)).await;
 
         keyring.update(|content| content.policy.revoked.revoke(revoked, starts));

@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use icefield_api::KnownServer;
 use icefield_pki::rustls::{ClientConfig, ServerConfig};
 use icefield_pki::{
-    Bundle, Chain, Credential, ExpectedPeer, Identity, PeerPolicy, SharedPolicy, client_config_with, server_config,
+    Bundle, Chain, Credential, ExpectedPeer, Fingerprint, Identity, PeerPolicy, SharedPolicy, client_config_with,
+    server_config,
 };
 
 pub use self::folder::{IdentityError, IdentityFolder, write_secret};
@@ -152,9 +153,17 @@ impl Keyring {
         credential.map(|credential| server_config(&bundle, &credential))
     }
 
+    /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
+    pub fn trusts(&self, authority: Fingerprint) -> bool {
+        self.inner.content.read().unwrap_or_else(PoisonError::into_inner).bundle.contains(authority)
+    }
+
     /// Returns the identity of a client from its certificate chain, which TLS has verified with
     /// [`Keyring::server_config`]; `None` if the certificate is refused.
     pub fn member(&self, shown: &Chain) -> Option<Identity> {
+        if !self.trusts(shown.authority()) {
+            return None;
+        }
         let checked = self.inner.policy.get().check(shown.certificates().first()?);
         checked.inspect_err(|error| tracing::debug!(%error, "a client was refused")).ok()
     }

@@ -78,11 +78,14 @@ impl Caller {
     pub fn of(trust: &Trust, presented: &Credentials, token: Option<&str>, now: Timestamp) -> Self {
         match (presented, token) {
             (Credentials::Plain, _) if trust.is_empty() => Self::Local,
-            (Credentials::Certificate { identity, starts, key, .. }, _) => match identity {
+            (Credentials::Certificate { identity, starts, key, authority }, _) => match identity {
                 _ if !trust.admits(identity, *starts, *key) => Self::Nobody(
                     "this machine's certificate is no longer valid: the machine was removed or replaced, or the certificate is for \
                      another key than the machine's; join again with a new token, or retire it (SIGINT stops an agent and its \
                      replicas)",
+                ),
+                _ if !trust.trusts(*authority) => Self::Nobody(
+                    "the authority of this machine's certificate was replaced; join again with a new token",
                 ),
                 // A server has the authority's key, so acting for a user gives it no power that it lacks.
                 Identity::Server(name) => match token.and_then(|token| token.strip_prefix(GitUser::ACTING)) {

@@ -8,8 +8,8 @@ use icefield_agent::{
     Agent, AgentConfig, AgentError, DnsConfig, EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers,
     Sources, SystemConfig, SystemdConfig, Timings,
 };
-use icefield_api::Capacity;
-use icefield_client::{IdentityFolder, JoinError, Keyring, KeyringContent};
+use icefield_api::{Capacity, ErrorCode};
+use icefield_client::{ClientError, IdentityFolder, JoinError, Keyring, KeyringContent};
 use icefield_dns::{Forward, nameservers};
 use icefield_pki::{Identity, JoinToken};
 use icefield_spec::{Bytes, Capability, Cpu, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
@@ -355,7 +355,11 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
         )));
     };
     let content = icefield_client::join(&folder, &servers, &token, own.into()).await.map_err(|error| match error {
-        JoinError::Refused { source, .. } => CommandError::from(*source),
+        JoinError::Refused { source, .. } => match *source {
+            ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => CommandError::new(body.message)
+                .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node)),
+            source => CommandError::from(source),
+        },
         other => failed(&other),
     })?;
     icefield_agent::accept_any_generation(&arguments.data).map_err(|error| failed(&error))?;

@@ -29,7 +29,7 @@ enum CaCommand {
         /// command; those who use no command in that time must log in again
         #[arg(long, value_name = "TIME", default_value = "1h", conflicts_with = "finish")]
         spread: Millis,
-        /// Go on without the machines that the rotation waits for: they are locked out, and must join again
+        /// End the present step without the machines that it waits for: they are locked out, and must join again
         #[arg(long)]
         finish: bool,
         /// With --finish: go on even if that locks machines out
@@ -57,7 +57,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CaArgs) -> Result<u8, Comma
                     return Err(CommandError::new(format!("this would lock out {names}"))
                         .hint("start them, and the rotation goes on by itself; --yes goes on without them, and they must join again"));
                 }
-                client.rotate_ca(&RotateRequest { finish: *finish, spread: *spread }).await?
+                let status = client.rotate_ca(&RotateRequest { finish: *finish, spread: *spread }).await?;
+                if *finish && status.phase.is_some() {
+                    output::print_to_stderr(
+                        "the old authority is still trusted until the others have new certificates; if `icefield ca status` \
+                         then waits only for machines that are gone, run this command again\n",
+                    );
+                }
+                status
             }
         };
         output::print(&render::authorities(&status))?;

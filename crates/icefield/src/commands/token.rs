@@ -113,6 +113,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
                 let tokens = client.rotate_token(name, &request).await?;
                 output::line(&token.reveal())?;
                 print_expiry(&tokens, name, token.id());
+                output::print_to_stderr(&format!("the previous one ends within {overlap}, so {name} has to log in with this one: `icefield login URL`\n"));
             }
             TokenCommand::Keys { name, files } => {
                 let request = SshKeys { keys: read_ssh_keys(files)? };

@@ -69,7 +69,7 @@ fn admin_token(folders: &[PathBuf]) -> Finding {
     let left = folders.iter().map(|folder| folder.join("admin-token")).filter(|path| path.exists());
     Finding::new(
         "1.3",
-        "The first admin's token was taken away from its server",
+        "The first admin's token is not left on its server",
         Outcome::Warn,
         left.map(|path| format!("{} is still there", path.display())).collect(),
         "log in with it (icefield login URL < FILE), then delete the file",

@@ -21,7 +21,7 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
             "2.1",
             "Servers and caches have no powers of root's",
             Outcome::Warn,
-            named(servers().filter(|program| program.privileged).collect(), "has some"),
+            named(servers().filter(|program| program.privileged).collect(), "has privileges"),
             "CapabilityBoundingSet= in its unit, or User= if the data folder belongs to that user",
         ),
         Finding::new(

@@ -61,7 +61,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
     let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "MADE", "BY", "SECRETS"]);
     let secret = |(id, ends): &(TokenId, Option<Timestamp>)| match ends {
         Some(ends) if *ends - now <= UserTokenStatus::SOON => {
-            format!("{id} {}", style(format!("until {}, {}", time(*ends, TIME), ends_in(*ends, now))).yellow())
+            format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), ends_in(*ends, now))).yellow())
         }
         Some(ends) => format!("{id} until {}", time(*ends, TIME)),
         None => format!("{id} forever"),
@@ -84,18 +84,19 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
 
 /// Returns the warning for a user whose token ends soon.
 pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
-    let day = time(ends, "%Y-%m-%d");
     format!(
-        "{} your token ends {}, on {day}; an admin gives you another one (`icefield token rotate NAME`)\n",
+        "{} your token ends {}, at {}; log in with a new one, which an admin makes (`icefield token rotate NAME`)\n",
         style("!").yellow(),
-        ends_in(ends, now)
+        ends_in(ends, now),
+        time(ends, TIME)
     )
 }
 
 fn ends_in(ends: Timestamp, now: Timestamp) -> String {
-    match (ends - now).get() / (24 * 3_600_000) {
-        0 => "today or tomorrow".to_owned(),
-        days => format!("in {}", count(days, "day")),
+    match (ends - now).get() / 3_600_000 {
+        0 => "within an hour".to_owned(),
+        hours @ ..24 => format!("in {}", count(hours, "hour")),
+        hours => format!("in {}", count(hours / 24, "day")),
     }
 }
 
@@ -126,6 +127,7 @@ mod tests {
         assert!(!listed(&[Some(day(190))]).contains("days"));
         assert!(listed(&[None]).contains("forever"));
         assert!(listed(&[]).contains("ended"));
-        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("ends today or tomorrow"));
+        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("ends within an hour"));
+        assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("ends in 2 hours"));
     }
 }

@@ -42,6 +42,14 @@ fn a_certificate_names_whom_it_was_issued_for() {
 }
 
 #[test]
+fn a_peer_cannot_claim_another_authority_than_its_own() {
+    let [own, other] = [(); 2].map(|()| Cluster::new().credential(node("n1")).chain().certificates().to_vec());
+    assert!(Chain::of_peer(&own).is_ok());
+    let error = Chain::of_peer(&[own[0].clone(), other[1].clone()]).unwrap_err();
+    assert!(error.to_string().contains("its authority has not issued it"), "{error}");
+}
+
+#[test]
 fn texts_that_are_no_identity_are_refused() {
     for text in ["", "node", "node/", "node/N1", "node/a/b", "user/a", "node/ö", &format!("node/{}", "n".repeat(64))] {
         assert!(text.parse::<Identity>().is_err(), "{text}");

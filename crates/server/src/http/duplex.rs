@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::stream::MapErr;
+use icefield_api::ErrorCode;
 use icefield_cluster::state::RELAYED;
 use icefield_raft::Leader;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt};
@@ -16,7 +17,7 @@ use tokio_util::io::StreamReader;
 
 use super::admission::BodyBudget;
 use super::app::App;
-use super::failure::Failure;
+use super::failure::{Failure, is_retryable};
 use super::forward::{self, ForwardError};
 use super::guard::guard;
 use super::handler::Route;
@@ -36,11 +37,21 @@ pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, re
         Err(failure) => return failure.into_response(),
     };
     let answer = match operation.is_relayed {
-        true if app.group.state().await.commands >= RELAYED => guard(app, route, request).await,
-        true => Failure::not_leader().into_response(),
-        false => leaders_answer(app, route, request).await.unwrap_or_else(IntoResponse::into_response),
+        true => own_answer(app, route, request).await,
+        false => leaders_answer(app, route, request).await,
     };
-    app.admission.charge_until_sent(admitted, operation.kind, answer)
+    app.admission.charge_until_sent(admitted, operation.kind, answer.unwrap_or_else(IntoResponse::into_response))
+}
+
+/// Returns this server's answer, unless that would need the leader's. Only the leader can refuse a sender, for example.
+async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
+    if app.group.state().await.commands >= RELAYED {
+        let answer = guard(app, route, request).await;
+        if !is_retryable(answer.headers()) {
+            return Ok(answer);
+        }
+    }
+    Err(Failure::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
 }
 
 async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {

@@ -193,8 +193,10 @@ fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> bool {
     match presented {
         Credentials::Plain => state.trust.is_empty(),
         Credentials::Nothing => false,
-        Credentials::Certificate { identity, starts, key, .. } => match identity {
-            Identity::Server(name) => state.trust.admits(identity, *starts, *key) && app.is_member(name),
+        Credentials::Certificate { identity, starts, key, authority } => match identity {
+            Identity::Server(name) => {
+                state.trust.admits(identity, *starts, *key) && state.trust.trusts(*authority) && app.is_member(name)
+            }
             Identity::Node(_) => false,
         },
     }
@@ -204,8 +206,9 @@ fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> bool {
 pub(crate) async fn may_be_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
     match &peer(extensions).presented {
         Credentials::Plain => app.keyring.is_none(),
-        Credentials::Certificate { identity: Identity::Server(name), starts, key: key @ Some(_), .. } => {
-            app.peer_reports.may_speak(&app.group, name, *starts, *key).await
+        Credentials::Certificate { identity: Identity::Server(name), starts, key: key @ Some(_), authority } => {
+            app.keyring.as_ref().is_some_and(|keyring| keyring.trusts(*authority))
+                && app.peer_reports.may_speak(&app.group, name, *starts, *key).await
         }
         Credentials::Certificate { .. } | Credentials::Nothing => false,
     }

@@ -63,6 +63,12 @@ impl Trust {
         waits.map(|(identity, _)| identity).collect()
     }
 
+    /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
+    pub fn trusts(&self, authority: Fingerprint) -> bool {
+        self.mark.is_some_and(|mark| mark.signer == authority)
+            || self.authorities.iter().any(|record| record.fingerprint() == authority)
+    }
+
     /// Returns the authority that issues certificates after the rotation.
     fn next_signer(&self) -> Option<Fingerprint> {
         self.authorities.last().map(AuthorityRecord::fingerprint)
