@@ -29,12 +29,17 @@ impl Pace {
     /// The pause after the first failure.
     const FIRST: Duration = Duration::from_millis(500);
 
+    /// Returns true if heartbeats that are `every` apart are those of a small fleet.
+    pub fn is_frequent(every: Duration) -> bool {
+        every <= Self::FIRST
+    }
+
     /// Notes an answer.
     pub fn answered(&mut self, reply: &HeartbeatReply) {
         let lease = reply.fence.map_or(reply.lease, |fence| fence.min(reply.lease));
         *self = Self {
             lease: Some(lease.duration()),
-            is_small: reply.every.duration() <= Self::FIRST || reply.fence.is_some(),
+            is_small: Self::is_frequent(reply.every.duration()) || reply.fence.is_some(),
             slack: lease.duration().saturating_sub(reply.every.duration()),
             busy: 0,
         };

@@ -208,7 +208,7 @@ impl Heartbeats {
         every: Duration,
     ) -> Result<HeartbeatReply, ClientError> {
         let client = self.servers.client();
-        if every <= self.timings.heartbeat {
+        if Pace::is_frequent(every) {
             return stream.send(&client, &self.node, alive).await;
         }
         // The heartbeats of a large fleet are rare, and a stream for each of its agents would cost the servers much memory.

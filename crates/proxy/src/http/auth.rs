@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use data_encoding::BASE64;
+use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
-use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response};
 
 use super::body::{Content, Upload};
@@ -43,27 +43,27 @@ impl Users {
 /// Checks a request, and adds the client's identity to its headers. Returns the answer of a service that refuses it.
 pub(super) async fn check(
     auth: &Auth,
-    head: &mut Parts,
+    request: &mut Request<Incoming>,
     timeout: Duration,
 ) -> Result<Option<Response<Content>>, Refusal> {
     match auth {
         Auth::Basic(users) => {
-            let user = users.find(&head.headers).ok_or(Refusal::Unauthorized)?;
-            head.headers.remove(AUTHORIZATION);
-            head.headers.insert(FORWARDED_USER, user);
+            let user = users.find(request.headers()).ok_or(Refusal::Unauthorized)?;
+            request.headers_mut().remove(AUTHORIZATION);
+            request.headers_mut().insert(FORWARDED_USER, user);
         }
         Auth::Forward { balancer, path, headers: given } => {
-            headers::remove_where(&mut head.headers, |name| {
+            headers::remove_where(request.headers_mut(), |name| {
                 given.iter().any(|own| headers::same_name(name, own.as_str()))
             });
             let (mut question, ()) = Request::new(()).into_parts();
-            question.headers.clone_from(&head.headers);
+            question.headers.clone_from(request.headers());
             question.headers.remove(CONTENT_LENGTH);
-            headers::set(&mut question.headers, FORWARDED_METHOD, head.method.as_str());
+            headers::set(&mut question.headers, FORWARDED_METHOD, request.method().as_str());
             headers::set(
                 &mut question.headers,
                 FORWARDED_URI,
-                head.uri.path_and_query().map_or("/", |target| target.as_str()),
+                request.uri().path_and_query().map_or("/", |target| target.as_str()),
             );
             let target = path.parse().map_err(|_| Refusal::BadAnswer)?;
             let question = upstream::request_for(question, target, Upload::default(), false)?;
@@ -74,7 +74,7 @@ pub(super) async fn check(
                 return Ok(Some(answer));
             }
             for (name, value) in answer.headers().iter().filter(|(name, _)| given.contains(name)) {
-                head.headers.append(name, value.clone());
+                request.headers_mut().append(name, value.clone());
             }
         }
     }

@@ -109,8 +109,8 @@ impl Connection {
 
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
         let own = Arc::clone(&self);
-        // The future of a request has several kilobytes, which the library would move around and keep for idle connections.
-        let service = service_fn(move |request| Box::pin(handle(Arc::clone(&own), request)));
+        // The future of a request is large, and the library would move it around and keep it for idle connections.
+        let service = service_fn(move |request| Box::pin(handle(Arc::clone(&own), Box::new(request))));
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // In the mesh, one connection carries all calls of a service, some of which never end.

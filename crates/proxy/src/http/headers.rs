@@ -78,8 +78,9 @@ pub(super) fn remove_where(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> b
 
 /// Removes the headers that are about one connection only (RFC 9110, 7.6.1).
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> =
-        tokens(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
+    // Nearly every answer names this one, which is removed anyway.
+    let named = tokens(headers, &CONNECTION).filter(|name| *name != b"keep-alive");
+    let named: Vec<HeaderName> = named.filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
@@ -104,7 +105,7 @@ pub(super) fn remove_hop_by_hop_of_request(headers: &mut HeaderMap) {
 }
 
 /// Turns the headers from a client into those for a replica.
-pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: &HeaderValue) {
+pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: HeaderValue) {
     remove_hop_by_hop_of_request(headers);
     // Replicas believe these. CGI reads `_` as `-`, and takes `Proxy` for its own setting (CVE-2016-5385).
     remove_where(headers, |name| {
@@ -121,7 +122,7 @@ pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: &HeaderValu
     set(headers, FORWARDED_FOR, client.address.to_string());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if client.is_secure { "https" } else { "http" }));
     headers.insert(FORWARDED_HOST, host.clone());
-    headers.insert(hyper::header::HOST, host.clone());
+    headers.insert(hyper::header::HOST, host);
 }
 
 /// True if two names in small letters are the same to a server that reads `_` and `.` as `-`, as PHP does.

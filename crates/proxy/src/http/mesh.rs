@@ -18,7 +18,7 @@ use crate::table::Table;
 pub(super) async fn answer(
     connection: &Arc<Connection>,
     mut table: Arc<Table>,
-    mut request: Request<Incoming>,
+    mut request: Box<Request<Incoming>>,
 ) -> Result<Response<Content>, Refusal> {
     if let Role::Outbound { target, .. } = connection.role
         && table.mesh.replicas_at(target).is_none()
@@ -49,16 +49,8 @@ pub(super) async fn answer(
     // A slow request must not keep an old table in memory.
     drop(table);
     let websocket = upstream::websocket(&mut request);
-    let (mut head, body) = request.into_parts();
-    let target =
-        head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned().ok_or(Refusal::Malformed)?;
-    headers::remove_hop_by_hop_of_request(&mut head.headers);
-    if let Some(authority) = head.uri.authority() {
-        headers::set(&mut head.headers, HOST, authority.as_str());
-    }
-    let (is_http2, body) = (head.version == Version::HTTP_2, Upload::new(body, u64::MAX, caller.is_some()));
+    let request = rewrite(*request, caller.is_some())?;
     let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
-    let request = upstream::request_for(head, Uri::from(target), body, is_http2)?;
     match upstream.forward(connection, request, websocket).await {
         // The caller's proxy decides if another replica gets the request.
         Err(refusal @ (Refusal::Unreachable | Refusal::BadAnswer)) if caller.is_none() => {
@@ -70,4 +62,17 @@ pub(super) async fn answer(
         }
         answer => answer,
     }
+}
+
+/// Makes the request for the next hop. With `keeps_copy`, a short body can be sent again.
+fn rewrite(request: Request<Incoming>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Refusal> {
+    let (mut head, body) = request.into_parts();
+    let target =
+        head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned().ok_or(Refusal::Malformed)?;
+    headers::remove_hop_by_hop_of_request(&mut head.headers);
+    if let Some(authority) = head.uri.authority() {
+        headers::set(&mut head.headers, HOST, authority.as_str());
+    }
+    let is_http2 = head.version == Version::HTTP_2;
+    upstream::request_for(head, Uri::from(target), Upload::new(body, u64::MAX, keeps_copy), is_http2)
 }

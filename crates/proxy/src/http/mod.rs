@@ -2,6 +2,9 @@
 //!
 //! No byte of a head is passed on as it came. Each request is parsed and written anew, with one unambiguous length, so a client and a
 //! replica cannot disagree about where it ends.
+//!
+//! Requests are passed on in boxes, and taken apart only in plain functions. Each `async fn` on their way would otherwise keep room for
+//! two copies, and the futures of a hundred requests would not fit into the processor's cache.
 
 mod auth;
 mod body;

@@ -100,7 +100,7 @@ impl Lease {
     /// Sends a request in the protocol of its version, and returns the head of the answer. With a `caller`, it goes through the mesh.
     pub(super) async fn send(
         &mut self,
-        request: Request<Upload>,
+        request: Box<Request<Upload>>,
         caller: Option<&Identity>,
     ) -> Result<Response<Incoming>, SendError> {
         let replica = Arc::clone(&self.load.0);
@@ -116,13 +116,13 @@ impl Lease {
     async fn send_to(
         &mut self,
         replica: &Replica,
-        request: Request<Upload>,
+        request: Box<Request<Upload>>,
         caller: Option<&Identity>,
     ) -> Result<Response<Incoming>, SendError> {
         let owner = caller.map(|caller| &caller.name);
-        let not_sent = |error, request: Request<Upload>| match error {
+        let not_sent = |error, request| match error {
             NotConnected::Denied => SendError::Denied,
-            NotConnected::Unreachable => SendError::NotSent(request.into()),
+            NotConnected::Unreachable => SendError::NotSent(request),
         };
         // Opening needs much more memory than sending, so its future is not part of each request's.
         let result = if request.version() == Version::HTTP_2 {
@@ -133,7 +133,7 @@ impl Lease {
                     Err(error) => return Err(not_sent(error, request)),
                 },
             };
-            sender.try_send_request(request).await
+            sender.try_send_request(*request).await
         } else {
             // Many programs send a body after all. If it came late, it would be taken for the answer to the next client.
             self.is_reusable = request.method() != Method::HEAD;
@@ -145,7 +145,7 @@ impl Lease {
                     Err(error) => return Err(not_sent(error, request)),
                 },
             };
-            self.http1.insert(connection).sender.try_send_request(request).await
+            self.http1.insert(connection).sender.try_send_request(*request).await
         };
         result.map_err(|mut error: TrySendError<_>| {
             error.take_message().map_or(SendError::Failed, |request| SendError::NotSent(request.into()))

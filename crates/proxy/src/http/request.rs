@@ -30,9 +30,9 @@ pub(super) struct Exchange {
     client: Client,
     authority: Option<Authority>,
     /// The request, if it is to be logged.
-    logged: Option<(Method, Uri, Version)>,
+    logged: Option<Box<(Method, Uri, Version)>>,
     /// The request, if the rules of the mesh can take it back.
-    ruled: Option<(Method, Uri)>,
+    ruled: Option<Box<(Method, Uri)>>,
     start: Instant,
     /// The status of the answer; `None` if the client has not waited for one.
     status: Option<StatusCode>,
@@ -48,25 +48,10 @@ pub(super) struct Exchange {
 /// Answers a request.
 pub(super) async fn handle(
     connection: Arc<Connection>,
-    request: Request<Incoming>,
+    request: Box<Request<Incoming>>,
 ) -> Result<Response<Download>, Infallible> {
-    let (table, version) = (connection.proxy.table(), request.version());
-    let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
-    let mut exchange = Exchange {
-        ruled: matches!(connection.role, Role::Inbound(_)).then(|| (request.method().clone(), request.uri().clone())),
-        connection,
-        client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
-        authority: target::authority(&request),
-        logged: table.gateway.access_log.then(|| (request.method().clone(), request.uri().clone(), version)),
-        start: Instant::now(),
-        status: None,
-        replica: None,
-        bytes: 0,
-        is_waiting: false,
-        is_unread: false,
-        stream: None,
-    };
-    let is_head = request.method() == Method::HEAD;
+    let (table, version, is_head) = (connection.proxy.table(), request.version(), request.method() == Method::HEAD);
+    let mut exchange = Exchange::new(connection, &table, &request);
     exchange.set_waiting(true);
     let mut response = exchange.answer(table, request).await.unwrap_or_else(Refusal::into_response);
     exchange.set_waiting(false);
@@ -99,10 +84,31 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
 }
 
 impl Exchange {
+    fn new(connection: Arc<Connection>, table: &Table, request: &Request<Incoming>) -> Self {
+        let (method, uri) = (request.method(), request.uri());
+        let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
+        Self {
+            ruled: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
+            connection,
+            client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
+            authority: target::authority(request),
+            logged: table.gateway.access_log.then(|| Box::new((method.clone(), uri.clone(), request.version()))),
+            start: Instant::now(),
+            status: None,
+            replica: None,
+            bytes: 0,
+            is_waiting: false,
+            is_unread: false,
+            stream: None,
+        }
+    }
+
     /// True if no more of the answer may pass.
     pub(super) fn is_revoked(&self) -> bool {
         let connection = &self.connection;
-        self.ruled.as_ref().is_some_and(|(method, uri)| connection.is_revoked(&connection.proxy.table(), (method, uri)))
+        self.ruled
+            .as_deref()
+            .is_some_and(|(method, uri)| connection.is_revoked(&connection.proxy.table(), (method, uri)))
     }
 
     /// Records progress, and who is to make the next step: a replica, or the client.
@@ -124,7 +130,11 @@ impl Exchange {
         };
     }
 
-    async fn answer(&mut self, table: Arc<Table>, request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
+    async fn answer(
+        &mut self,
+        table: Arc<Table>,
+        request: Box<Request<Incoming>>,
+    ) -> Result<Response<Content>, Refusal> {
         if request.version() == Version::HTTP_2 {
             // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
@@ -190,40 +200,21 @@ impl Exchange {
     }
 
     /// Checks the login, and gets the answer from where the route leads.
-    async fn follow(&mut self, rule: &Rule, mut request: Request<Incoming>) -> Result<Response<Content>, Refusal> {
+    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Incoming>>) -> Result<Response<Content>, Refusal> {
         let (route, timeout) = (&rule.route, rule.route.timeout.unwrap_or(Route::TIMEOUT).duration());
         let websocket = upstream::websocket(&mut request);
-        let (mut head, body) = request.into_parts();
-        let host =
-            self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok()).ok_or(Refusal::Malformed)?;
-        headers::forward(&mut head.headers, self.client, &host);
+        let host = self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok());
+        headers::forward(request.headers_mut(), self.client, host.ok_or(Refusal::Malformed)?);
         if let Some(auth) = &rule.auth
-            && let Some(mut refused) = Box::pin(auth::check(auth, &mut head, timeout)).await?
+            && let Some(mut refused) = Box::pin(auth::check(auth, &mut request, timeout)).await?
         {
             headers::remove_hop_by_hop(refused.headers_mut());
             return Ok(refused);
         }
-        let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Refusal::Malformed)?;
-        match &route.to {
-            RouteAction::Page(own) => return Ok(page(own.status, own.text.clone())),
-            RouteAction::Redirect { url, status } => {
-                let has_path = url.split_once("://").is_none_or(|(_, rest)| rest.contains(['/', '?', '#']));
-                return Ok(redirect(*status, if has_path { url.clone() } else { format!("{url}{target}") }));
-            }
-            RouteAction::Forward(_) => {}
+        if let Some(own) = own_answer(route, request.uri())? {
+            return Ok(own);
         }
-        if let Some(prefix) = &route.strip {
-            headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
-        }
-        headers::change(&mut head.headers, &rule.request_headers);
-        if route.timeout.is_some() {
-            deadline::limit(&mut head.headers, timeout);
-        }
-        let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-        let is_grpc =
-            head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
-        let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
-        let request = upstream::request_for(head, target, body, websocket.is_none() && (route.http2 || is_grpc))?;
+        let request = rewrite(rule, *request, websocket.is_some())?;
         let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout: Some(timeout) };
         let response = upstream.forward(&self.connection, request, websocket).await?;
         if let Content::Replica { lease, .. } = response.body() {
@@ -231,6 +222,37 @@ impl Exchange {
         }
         Ok(response)
     }
+}
+
+/// Returns the answer of a route that leads to no service.
+fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Refusal> {
+    let target = || stripped(uri, route.strip.as_deref()).ok_or(Refusal::Malformed);
+    Ok(match &route.to {
+        RouteAction::Page(own) => Some(page(own.status, own.text.clone())),
+        RouteAction::Redirect { url, status } => {
+            let has_path = url.split_once("://").is_none_or(|(_, rest)| rest.contains(['/', '?', '#']));
+            Some(redirect(*status, if has_path { url.clone() } else { format!("{url}{}", target()?) }))
+        }
+        RouteAction::Forward(_) => None,
+    })
+}
+
+/// Makes the request for a replica from that of a client.
+fn rewrite(rule: &Rule, request: Request<Incoming>, is_websocket: bool) -> Result<Box<Request<Upload>>, Refusal> {
+    let (route, (mut head, body)) = (&rule.route, request.into_parts());
+    let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Refusal::Malformed)?;
+    if let Some(prefix) = &route.strip {
+        headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
+    }
+    headers::change(&mut head.headers, &rule.request_headers);
+    if let Some(timeout) = route.timeout {
+        deadline::limit(&mut head.headers, timeout.duration());
+    }
+    let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    let is_grpc =
+        head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
+    let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
+    upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))
 }
 
 impl Drop for Exchange {
@@ -245,7 +267,7 @@ impl Drop for Exchange {
             }
         };
         let _ = self.connection.cancelled.fetch_update(Relaxed, Relaxed, count);
-        let Some((method, uri, version)) = &self.logged else { return };
+        let Some((method, uri, version)) = self.logged.as_deref() else { return };
         // The query is left out, because it often holds tokens.
         let (method, path) = (method.as_str(), uri.path());
         let (method, path) = (&method[..method.len().min(16)], &path[..path.floor_char_boundary(512)]);

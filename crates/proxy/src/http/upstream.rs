@@ -47,7 +47,7 @@ pub(super) fn request_for(
     target: Uri,
     body: Upload,
     is_http2: bool,
-) -> Result<Request<Upload>, Refusal> {
+) -> Result<Box<Request<Upload>>, Refusal> {
     head.extensions.clear();
     (head.version, head.uri) = (Version::HTTP_11, target);
     // The length comes from the body as it was parsed, and from no header.
@@ -67,7 +67,7 @@ pub(super) fn request_for(
     } else {
         head.headers.remove(TE);
     }
-    Ok(Request::from_parts(head, body))
+    Ok(Box::new(Request::from_parts(head, body)))
 }
 
 impl Upstream<'_> {
@@ -75,10 +75,10 @@ impl Upstream<'_> {
     pub(super) async fn forward(
         self,
         connection: &Arc<Connection>,
-        mut request: Request<Upload>,
+        mut request: Box<Request<Upload>>,
         websocket: Option<OnUpgrade>,
     ) -> Result<Response<Content>, Refusal> {
-        let websocket = websocket.map(|client| (client, request.method().clone(), request.uri().clone()));
+        let websocket = websocket.map(|client| Box::new((client, request.method().clone(), request.uri().clone())));
         if websocket.is_some() {
             headers::mark_websocket(request.headers_mut());
         }
@@ -91,7 +91,7 @@ impl Upstream<'_> {
         if response.status().is_informational() {
             open_websocket(
                 Arc::clone(connection),
-                websocket.filter(|_| is_granted).ok_or(Refusal::BadAnswer)?,
+                *websocket.filter(|_| is_granted).ok_or(Refusal::BadAnswer)?,
                 &mut response,
             );
             headers::mark_websocket(response.headers_mut());
@@ -100,7 +100,7 @@ impl Upstream<'_> {
     }
 
     /// Gets the head of an answer from one of the replicas. The timeout starts anew for as long as the request's body keeps arriving.
-    pub(super) async fn exchange(self, request: Request<Upload>) -> Result<Response<Content>, Refusal> {
+    pub(super) async fn exchange(self, request: Box<Request<Upload>>) -> Result<Response<Content>, Refusal> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
         let mut answer = pin!(self.attempts(request, upload.as_deref()));
@@ -123,7 +123,7 @@ impl Upstream<'_> {
     /// body, and within that replica's budget.
     async fn attempts(
         self,
-        mut request: Request<Upload>,
+        mut request: Box<Request<Upload>>,
         upload: Option<&UploadProgress>,
     ) -> Result<Response<Content>, Refusal> {
         let is_safe = request.method().is_safe() && upload.is_none();
@@ -134,11 +134,13 @@ impl Upstream<'_> {
             let load = self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?;
             let is_repeated = tried.contains(&load.0.address);
             let mut lease = Lease::new(load, start, is_repeated);
-            let (head, body) = request.into_parts();
-            let head_copy = keeps_head.then(|| head.clone());
-            let copy =
-                || Some(Request::from_parts(head_copy?, upload.map_or(Some(Upload::Empty), UploadProgress::repeat)?));
-            let result = lease.send(Request::from_parts(head, body), self.caller).await;
+            let head = keeps_head.then(|| copy_head(&request));
+            let result = lease.send(request, self.caller).await;
+            let copy = || {
+                let mut copy = head?;
+                *copy.body_mut() = upload.map_or(Some(Upload::Empty), UploadProgress::repeat)?;
+                Some(copy)
+            };
             let (now, replica) = (Instant::now(), &lease.load.0);
             let is_of_proxy =
                 |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE);
@@ -154,7 +156,7 @@ impl Upstream<'_> {
                     replica.eject(&"the proxy on its node cannot reach it");
                     (copy(), Refusal::Unreachable)
                 }
-                Err(SendError::NotSent(request)) => (Some(*request), Refusal::Unreachable),
+                Err(SendError::NotSent(request)) => (Some(request), Refusal::Unreachable),
                 Err(SendError::Denied) => return Err(Refusal::Denied),
                 Ok(_) | Err(SendError::Failed) => {
                     if upload.and_then(fault_of_client).is_none() {
@@ -168,6 +170,14 @@ impl Upstream<'_> {
             deadline::shorten(request.headers_mut(), now - start);
         }
     }
+}
+
+/// Returns a request with the same head, and without a body.
+fn copy_head(request: &Request<Upload>) -> Box<Request<Upload>> {
+    let mut copy = Box::<Request<Upload>>::default();
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    copy
 }
 
 /// Returns the refusal for a body that has failed by the client's fault.
