@@ -1,15 +1,17 @@
 //! A node in its intended form: systemd is its first process, and runs the agent as a service.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use serde_json::Value;
+use icefield_lab::Hosts;
+use serde_json::{Value, json};
 
 use crate::common::conformance::{Node, Subject, conform};
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{all_healthy, example, has_nix, replicas};
+use crate::common::{all_healthy, example, has_nix, replicas, request, service, skip};
 use crate::control_group::{self, ControlGroup};
 
 /// The targets that systemd needs to start. They replace those of the machine that runs the tests.
@@ -240,4 +242,68 @@ fn modules_conform_with_nix_with_systemd_with_unshare_with_busybox() {
     node.join(&["--systemd", "system", "--allow-user", "nobody"]);
     let run = r#"nixos([nix_file("main.nix")], nixpkgs = "./nixos.nix")"#;
     conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
+}
+
+/// Two modules that run `caller.py` of the mesh's tests, of which only `web` may call `api`. The other one's name begins like its slice's.
+const CALLERS: &str = r#"cluster("c")
+node("n41", cpu = 4, memory = "4GiB")
+for name in ["web", "web-0"]:
+    service(name, run = nixos([nix_file("main.nix")], nixpkgs = "./nixos.nix"), ports = {"orders": dynamic()}, health = tcp("orders"),
+        env = {"SCRIPT": 'exec /usr/bin/python3 -c "$$CALLER"', "CALLER": PROGRAM}, uses = ["api"])
+service("api", run = exec(["/usr/bin/python3", "-m", "http.server", "$PORT_HTTP"]), ports = {"http": 7080}, health = tcp("http"))
+mesh()
+allow("web", to = "api")
+"#;
+
+#[test]
+fn the_mesh_knows_modules_by_their_control_groups_with_nix_with_systemd_with_unshare_with_netns() {
+    let test = "the_mesh_knows_modules_by_their_control_groups";
+    let Some(manager) = control_group::manager(test).filter(|_| has_nix(test)) else { return };
+    let Ok(hosts) = Hosts::new(1).inspect_err(|reason| skip(&format!("{test}: {reason}"))) else { return };
+    Hosts::enter(&hosts.namespace(1)).unwrap();
+    let (mut cluster, address) = (SecureCluster::start_at(Hosts::address(1)), Hosts::address(1).to_string());
+    let environment = &mut cluster.environment;
+    environment.use_own_store();
+    environment.write("c/main.nix", MODULE);
+    environment.write("c/nixos.nix", include_str!("common/nixos.nix"));
+    let file = environment
+        .write("c/icefield.star", &CALLERS.replace("PROGRAM", &format!("{:?}", include_str!("mesh/caller.py"))));
+    let machine = Machine::start(manager, environment.write("units/log", "").parent().unwrap(), "");
+    let (token, mut agent) = (cluster.token(&["join-token", "create"]), Command::new("nsenter"));
+    agent.args(["--target", &machine.first.to_string(), "--all", "setpriv", "--pdeathsig", "KILL"]);
+    let own = cluster.environment.command();
+    agent.envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    agent.arg(own.get_program()).args(["agent", "--node", "n41", "--address", &address]);
+    agent
+        .args(["--server", &cluster.url("s1"), "--join", &token, "--systemd", "system", "--data"])
+        .arg(cluster.data("n41"));
+    cluster.start_process("n41", &mut agent, &BTreeMap::new());
+    cluster.until_heard(&["n41"]);
+    cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
+
+    let status_of = |caller: &str, order: Value| {
+        let status = cluster.environment.json(["status", "--json"]);
+        let port = &service(&status, caller)["replicas"][0]["ports"]["orders"];
+        let answers = request(&format!("http://{address}:{port}/"), "POST", &order.to_string()).1;
+        serde_json::from_str::<Value>(&answers).unwrap()[0][0].clone()
+    };
+    let mut read = Command::new("nsenter");
+    read.args(["--target", &machine.first.to_string(), "--mount", "cat"])
+        .arg(cluster.data("n41").join("private/mesh/proxy.json"));
+    let config: Value = serde_json::from_slice(&read.output().unwrap().stdout).unwrap();
+    let api = json!({"to": "", "at": [config["mesh"]["targets"]["api"]["first"], 7080]});
+    wait_for("an allowed call", || status_of("web", api.clone()) == 200);
+    assert_eq!(status_of("web-0", api.clone()), 403);
+    assert_eq!(status_of("web-0", json!({"to": "", "at": [address, 7080]})), 0, "nor around the mesh");
+    // The slice of the replica goes with its process, and the rule must still hold for the next one.
+    let status = cluster.environment.json(["status", "--json"]);
+    let before = &service(&status, "web")["replicas"][0]["pid"];
+    let unit = machine.units().into_iter().find(|name| {
+        name.ends_with("-main.service") && machine.property(name, "MainPID").parse().ok() == before.as_u64()
+    });
+    machine.ask(&["kill", "--signal=KILL", &unit.unwrap()]).unwrap();
+    cluster.until("it runs again", &["status", "--json"], |status| {
+        all_healthy(status) && service(status, "web")["replicas"][0]["pid"] != *before
+    });
+    assert_eq!(status_of("web", api), 200);
 }

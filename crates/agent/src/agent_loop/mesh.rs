@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_plan::{NodePlan, PlannedMesh, ReplicaId};
@@ -13,6 +14,7 @@ use super::server_link::set;
 use crate::data::{Home, access, record};
 use crate::driver::first_process_of_container;
 use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets, container_addresses};
+use crate::systemd::{SystemdManager, service_group};
 
 /// The state of the mesh on this node.
 pub(super) struct NodeMesh {
@@ -81,6 +83,7 @@ impl AgentLoop {
             proxy: proxy.map(|id| (id.clone(), self.user_of(plan, id))),
             firewall,
             listeners: self.listeners(plan, mesh),
+            groups: BTreeMap::new(),
             memory: proxy.and_then(|id| plan.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
             is_closed: !mesh.permissive && book.is_published,
         });
@@ -201,7 +204,21 @@ impl AgentLoop {
                 );
             }
         }
+        input.groups = self.groups_of_modules(plan);
         set(&self.mesh.input, Some(input));
+    }
+
+    /// Returns the control groups of the services whose NixOS modules are planned here or still run.
+    fn groups_of_modules(&self, plan: &NodePlan) -> BTreeMap<ServiceName, PathBuf> {
+        if self.config.systemd.as_ref().is_none_or(|systemd| systemd.manager != SystemdManager::System) {
+            return BTreeMap::new();
+        }
+        let is_module =
+            |id: &&ReplicaId| plan.unit(id).is_some_and(|planned| matches!(planned.unit.run, Run::Nixos { .. }));
+        let running =
+            self.runs.iter().filter(|(_, run)| run.order.units.as_ref().is_some_and(|units| units.slice().is_some()));
+        let modules = plan.replicas.keys().filter(is_module).chain(running.map(|(id, _)| id));
+        modules.map(|id| (id.service.clone(), service_group(&plan.node, &id.service))).collect()
     }
 
     pub(super) fn on_mesh_changed(&mut self, state: MeshState) {

@@ -31,5 +31,6 @@ mod unit_user;
 pub(crate) use drift::Drift;
 pub(crate) use machine::{Systemd, SystemdError, UnitReplica};
 pub use manager::{SystemdConfig, SystemdManager};
+pub(crate) use names::service_group;
 pub(crate) use order::UnitOrder;
 pub(crate) use run::{UnitWatch, adopt, await_end, await_start, launch};

@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use icefield_plan::ReplicaId;
-use icefield_spec::{Name, Revision};
+use icefield_spec::{Name, Revision, ServiceName};
 
 /// The settings whose values are names of units.
 const NAMING: [&str; 27] = [
@@ -40,15 +41,21 @@ pub(super) fn stem(node: &Name, id: &ReplicaId, revision: &Revision) -> String {
     format!("icefield-{node}-{}-{}", id.file_name(), revision.short())
 }
 
-/// Returns the name of the slice for a tree whose units begin with `stem`. Each dash in a slice's name separates it from a parent
-/// slice, so two dashes must not follow each other. The names of services and nodes contain no underscores, so these can separate
-/// dashes.
-pub(super) fn slice(stem: &str) -> String {
-    let mut name = stem.to_owned();
-    while name.contains("--") {
-        name = name.replace("--", "-_-");
-    }
-    name + ".slice"
+/// Returns the name of the slice for the units of one replica at one revision.
+pub(super) fn slice(node: &Name, id: &ReplicaId, revision: &Revision) -> String {
+    format!("{}-{}-{}.slice", slice_levels(node, &id.service).join("-"), id.index, revision.short())
+}
+
+/// Returns the control group that holds the slices of a service's replicas and nothing else, as a path below that of the manager.
+pub(crate) fn service_group(node: &Name, service: &ServiceName) -> PathBuf {
+    let levels = slice_levels(node, service);
+    (1..=levels.len()).map(|count| levels[..count].join("-") + ".slice").collect()
+}
+
+/// Returns the parts of the name of a service's slice. Each dash in a slice's name separates it from a parent slice, so the slice of
+/// `web-0` would be inside that of `web`. Names contain no underscores, so these can stand for their dashes.
+fn slice_levels(node: &Name, service: &ServiceName) -> [String; 3] {
+    ["icefield", node.as_str(), &service.file_name()].map(|name| name.replace('-', "_"))
 }
 
 /// Returns the name of the service for a replica that is a single service. The replica's index is the instance.
@@ -103,9 +110,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slice_has_no_two_dashes_in_a_row() {
-        assert_eq!(slice("icefield-n1-db-0-ab"), "icefield-n1-db-0-ab.slice");
-        assert_eq!(slice("icefield-n1-xn--a---b-0-ab"), "icefield-n1-xn-_-a-_-_-b-0-ab.slice");
+    fn the_slice_of_a_service_holds_no_other_service() {
+        let (node, revision) = (Name::new("n-1").unwrap(), Revision::of(&1));
+        let of = |id: &str| slice(&node, &id.parse().unwrap(), &revision).replace(&revision.short().to_string(), "ab");
+        assert_eq!(
+            [of("db/0"), of("db-0/1"), of("xn--a/0")],
+            ["icefield-n_1-db-0-ab.slice", "icefield-n_1-db_0-1-ab.slice", "icefield-n_1-xn__a-0-ab.slice"]
+        );
+        let group = service_group(&node, &"db".parse().unwrap());
+        assert_eq!(group.to_str(), Some("icefield.slice/icefield-n_1.slice/icefield-n_1-db.slice"));
     }
 
     #[test]

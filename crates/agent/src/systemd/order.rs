@@ -80,7 +80,7 @@ impl UnitOrder {
     }
 
     /// Returns the slice that holds all units of a tree; `None` if the replica is a single service.
-    fn slice(&self) -> Option<&str> {
+    pub(crate) fn slice(&self) -> Option<&str> {
         self.files.keys().map(String::as_str).find(|name| name.ends_with(".slice"))
     }
 

@@ -117,7 +117,7 @@ pub(super) fn of_manifest(
     let mark = input.mark();
     let stem = stem(input.node, input.id, input.revision);
     let target = format!("{stem}.target");
-    let slice = names::slice(&stem);
+    let slice = names::slice(input.node, input.id, input.revision);
     // systemd never starts a unit whose file is empty. Units that NixOS disables in another way are not in the manifest.
     let units = manifest.units.iter().filter(|(_, unit)| !unit.text.trim().is_empty());
     let names: BTreeMap<String, String> =

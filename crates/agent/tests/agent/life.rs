@@ -23,7 +23,18 @@ tests![
     a_replica_is_told_who_it_is,
     an_agent_that_stops_stops_its_replicas,
     a_volume_outlives_its_replica,
+    only_the_agent_of_a_small_fleet_asks_for_a_stream,
 ];
+
+async fn only_the_agent_of_a_small_fleet_asks_for_a_stream() {
+    let mut fixture = Fixture::new().await;
+    fixture.cluster.set_pace(Millis::new(600));
+    fixture.start().await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(!fixture.cluster.was_asked_for_stream());
+    fixture.cluster.set_pace(Millis::new(500));
+    until("a stream", || fixture.cluster.was_asked_for_stream()).await;
+}
 
 async fn a_replica_starts_and_is_healthy() {
     let fixture = Fixture::running().await;

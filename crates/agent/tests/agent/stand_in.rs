@@ -23,6 +23,9 @@ pub(crate) struct StandIn {
     heartbeat: watch::Sender<Option<Heartbeat>>,
     endpoints: Arc<Mutex<BTreeMap<ServiceName, Endpoints>>>,
     fence: watch::Sender<Option<Millis>>,
+    every: watch::Sender<Millis>,
+    /// Set when the agent has asked for a stream of heartbeats, which it is refused.
+    asked_for_stream: watch::Sender<bool>,
     serving: Arc<JoinHandle<()>>,
 }
 
@@ -38,14 +41,21 @@ impl StandIn {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (generation, heartbeat, endpoints) = (watch::Sender::new(None), watch::Sender::new(None), Arc::default());
         let fence = watch::Sender::new(None);
-        let state = (generation.clone(), heartbeat.clone(), Arc::clone(&endpoints), fence.clone());
+        let (every, asked_for_stream) = (watch::Sender::new(Millis::new(100)), watch::Sender::new(false));
+        let state = (generation.clone(), heartbeat.clone(), Arc::clone(&endpoints), fence.clone(), every.clone());
+        let asked = asked_for_stream.clone();
+        let refuse_stream = async move || {
+            asked.send_replace(true);
+            StatusCode::NOT_FOUND
+        };
         let router = axum::Router::new()
             .route("/v1/nodes/n1/plan", get(plan))
             .route("/v1/nodes/n1/heartbeat", post(beat))
             .route("/v1/nodes/n1/alive", post(alive))
+            .route("/v1/nodes/n1/alive/stream", post(refuse_stream))
             .with_state(state);
         let serving = Arc::new(tokio::spawn(async move { axum::serve(listener, router).await.unwrap() }));
-        Self { url, generation, heartbeat, endpoints, fence, serving }
+        Self { url, generation, heartbeat, endpoints, fence, every, asked_for_stream, serving }
     }
 
     /// Stops answering all requests.
@@ -60,6 +70,15 @@ impl StandIn {
     /// Sets the time for which singletons may run after each heartbeat.
     pub(crate) fn promise(&self, fence: Option<Millis>) {
         self.fence.send_replace(fence);
+    }
+
+    /// Sets the time between heartbeats.
+    pub(crate) fn set_pace(&self, every: Millis) {
+        self.every.send_replace(every);
+    }
+
+    pub(crate) fn was_asked_for_stream(&self) -> bool {
+        *self.asked_for_stream.borrow()
     }
 
     pub(crate) fn set_endpoints(&self, service: &ServiceName, endpoints: Endpoints) {
@@ -88,6 +107,7 @@ type Shared = (
     watch::Sender<Option<Heartbeat>>,
     Arc<Mutex<BTreeMap<ServiceName, Endpoints>>>,
     watch::Sender<Option<Millis>>,
+    watch::Sender<Millis>,
 );
 
 async fn plan(State((generation, ..)): State<Shared>, Query(Wait { after, wait }): Query<Wait>) -> Response {
@@ -113,12 +133,16 @@ async fn alive(State(shared): State<Shared>, Json(alive): Json<Alive>) -> Json<H
     Json(reply(&shared, &reported.map(|reported| reported.endpoints).unwrap_or_default(), unknown))
 }
 
-fn reply((generation, _, endpoints, fence): &Shared, known: &EndpointRevisions, unknown: bool) -> HeartbeatReply {
+fn reply(
+    (generation, _, endpoints, fence, every): &Shared,
+    known: &EndpointRevisions,
+    unknown: bool,
+) -> HeartbeatReply {
     let all = endpoints.lock().unwrap().clone().into_iter();
     let news =
         all.filter(|(service, endpoints)| known.get(service).is_some_and(|has| *has != Some(endpoints.revision)));
     let generation = generation.borrow().as_ref().map_or(GenerationNumber::NONE, |generation| generation.number);
-    let (every, lease) = (Millis::new(100), Millis::new(1000));
+    let (every, lease) = (*every.borrow(), *every.borrow() * 10);
     HeartbeatReply {
         watch: None,
         time: None,

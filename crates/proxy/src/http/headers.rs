@@ -197,7 +197,7 @@ mod tests {
             ("cookie", "a=1"),
             ("cookie", "b=2"),
         ]);
-        forward(&mut sent, client("192.0.2.1", true), &HeaderValue::from_static("a.org"));
+        forward(&mut sent, client("192.0.2.1", true), HeaderValue::from_static("a.org"));
         let own = [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "https"), ("x-forwarded-host", "a.org")];
         assert_eq!(sent, headers(&[&own[..], &[("host", "a.org"), ("cookie", "a=1; b=2")]].concat()));
     }

@@ -152,7 +152,7 @@ async fn what_a_socket_starts_talks_to_it_with_systemd() {
     peer.read_line(&mut line).await.unwrap();
     assert_eq!(line, "hello\n");
     until("it has written", || log(&fixture, "xn--echo/0") == "said\n").await;
-    let slice = format!("icefield-n1-xn-_-echo-0-{}.slice", unit.revision().short());
+    let slice = format!("icefield-n1-xn__echo-0-{}.slice", unit.revision().short());
     assert_eq!(systemd.property(&slice, "ActiveState"), "active");
     fixture.want(2, &[]);
     fixture.gone("xn--echo/0").await;
