@@ -26,7 +26,8 @@ impl Security {
         match self {
             Self::Plain(token) => Http::local(HttpOptions::default(), token),
             Self::Tls(keyring) => {
-                // A connection counts as idle from the start of its last request, even if that goes on. The next one would open another.
+                // The library counts a connection as idle from the start of its last request, even while that request lasts.
+                // With its usual limit, an agent would open a second connection beside its stream of heartbeats.
                 let options = HttpOptions { idle: Duration::from_secs(90), ..HttpOptions::default() };
                 keyring.http(options, ExpectedPeer::Server)
             }

@@ -1,4 +1,4 @@
-//! Heartbeats as lines in one lasting request. A request for each would be most of the work of an idle agent and of its server.
+//! Heartbeats as lines in one lasting request. That saves agent and server the head of a request for each.
 
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 //! replica cannot disagree about where it ends.
 //!
 //! Requests are passed on in boxes, and taken apart only in plain functions. Each `async fn` on their way would otherwise keep room for
-//! two copies, and the futures of a hundred requests would not fit into the processor's cache.
+//! copies of them, and the future of a request is itself copied at its start.
 
 mod auth;
 mod body;

@@ -3,7 +3,7 @@
 //! An agent keeps one connection to any server. That server answers what it can by itself: plans from its copy of the state,
 //! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`vouched`).
 //! The rest goes to the leader in batches (`queue`), which `leader` answers. The leader's own agents take the same way.
-//! In a small fleet, those are all of them after some seconds (`http::heartbeats`).
+//! In a small fleet, followers send their agents to the leader (`http::heartbeats`).
 
 mod endpoints;
 mod leader;
