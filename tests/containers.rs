@@ -175,6 +175,19 @@ one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
 "#;
 
+/// Removes the agents' folder in systemd's hierarchy of version 1 whenever it is empty, as an agent does whose last replica ends.
+/// That goes on until the result is dropped.
+fn remove_empty_groups() -> std::sync::Arc<()> {
+    let guard = std::sync::Arc::new(());
+    let wanted = std::sync::Arc::downgrade(&guard);
+    std::thread::spawn(move || {
+        while wanted.strong_count() > 0 {
+            let _ = fs::remove_dir("/sys/fs/cgroup/systemd/icefield");
+        }
+    });
+    guard
+}
+
 #[test]
 fn settings_hold_and_broken_containers_leave_the_others_alone_with_podman() {
     if !geteuid().is_root() {
@@ -190,8 +203,10 @@ fn settings_hold_and_broken_containers_leave_the_others_alone_with_podman() {
     node.join(&["--allow-user", "root"]);
     node.run_with(&["secret", "set", "key"], "a-rare-value");
     node.declare(SETTINGS);
+    let neighbour = remove_empty_groups();
     node.apply(&[]);
     let good = node.healthy("good");
+    drop(neighbour);
     node.says("garbage", "cannot unpack its image");
     node.says("escape", "a layer has \"../../escaped\", which leads out of it");
     node.says("nested", "cannot mount /site/cache: the folder at /site is read-only, and has no cache");

@@ -134,7 +134,7 @@ fn remove_above(group: &Path) {
 
 /// Creates a folder and those above it. Another agent that starts or ends may remove an empty one above at any moment, so
 /// this tries several times.
-fn create_folders(folder: &Path) -> io::Result<()> {
+pub(crate) fn create_folders(folder: &Path) -> io::Result<()> {
     const ATTEMPTS: u32 = 1_000;
     for _ in 1..ATTEMPTS {
         match fs::create_dir_all(folder) {

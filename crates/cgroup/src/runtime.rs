@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::group::create_folders;
 use super::hierarchy::{OwnGroups, own_folders};
 
 /// The most groups within those of a replica that are looked at.
@@ -25,6 +26,17 @@ pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     let group = groups.first()?;
     let mount = group.ancestors().take_while(|above| above.join("cgroup.controllers").exists()).last()?;
     Some(Path::new("/").join(group.strip_prefix(mount).ok()?))
+}
+
+/// Creates the groups of a replica in the hierarchies of version 1 in which only a runtime uses them.
+///
+/// The runtime would create them too, but it tries only once, and another agent may remove an empty folder above just then. For
+/// systemd's hierarchy runc ignores that failure, and can then never run a command in the container.
+pub fn prepare_for_runtime(groups: &[PathBuf]) {
+    for group in groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default() {
+        // The runtime reports it if it needs a group that cannot be created.
+        let _ = create_folders(&group);
+    }
 }
 
 /// Returns the group for the processes that run a container, given that of its replica.

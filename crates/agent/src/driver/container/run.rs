@@ -5,7 +5,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, with_subgroups};
+use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
 use tokio::io::unix::AsyncFd;
@@ -51,6 +51,7 @@ pub(super) async fn run(
     command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
     command.arg("--conmon-pidfile").arg(home.root().join(CONMON_PID)).arg("--pidfile").arg(home.root().join(FIRST_PID));
     command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
+    prepare_for_runtime(&order.groups);
     command.args(limit_options(order));
     add_variables(&mut command, &container, order, secrets)?;
     command.args(&container.options).args(&container.image);
