@@ -48,6 +48,10 @@ fn agents_move_to_the_leader_and_outlast_one_that_stands_still_with_ss() {
     let events = cluster.environment.json(["events", "--json"]);
     let is_lost = |event: &serde_json::Value| event["message"].as_str().unwrap().starts_with("lost");
     assert!(!events["events"].as_array().unwrap().iter().any(is_lost), "{events:#}");
+    cluster.kill("n4");
+    cluster.until("a dead node is lost", &["events", "--json"], |events| {
+        events["events"].as_array().is_some_and(|events| events.iter().any(is_lost))
+    });
 }
 
 /// Opens a stream with the certificate of a node whose agent is dead. Returns the refusal of its first heartbeat after `exclude`.

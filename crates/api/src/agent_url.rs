@@ -1,5 +1,6 @@
 use std::borrow::Cow;
 use std::fmt;
+use std::net::SocketAddrV4;
 use std::str::FromStr;
 
 use icefield_spec::Host;
@@ -39,29 +40,42 @@ impl AgentUrl {
     pub const fn host(&self) -> &Host {
         &self.host
     }
+
+    /// Parses the usual form, with an IPv4 address and a port. The leader needs one for each heartbeat, and [`Url`] is slow.
+    fn parse_ipv4(text: &str) -> Option<Self> {
+        let (scheme, address) = text.split_once("://")?;
+        let port = address.parse::<SocketAddrV4>().ok()?.port();
+        Some(Self { secure: has_tls(scheme)?, host: Host::new(address.split_once(':')?.0).ok()?, port })
+    }
+
+    fn parse_any(text: &str) -> Option<Self> {
+        let url = Url::parse(text).ok()?;
+        let is_bare = url.username().is_empty()
+            && url.password().is_none()
+            && matches!(url.path(), "" | "/")
+            && url.query().is_none()
+            && url.fragment().is_none();
+        let host = Host::new(url.host_str()?).ok()?;
+        is_bare.then_some(Self { secure: has_tls(url.scheme())?, host, port: url.port_or_known_default()? })
+    }
+}
+
+/// Returns true for `https`, false for `http`, and `None` for other schemes.
+fn has_tls(scheme: &str) -> Option<bool> {
+    match scheme {
+        "https" => Some(true),
+        "http" => Some(false),
+        _ => None,
+    }
 }
 
 impl FromStr for AgentUrl {
     type Err = InvalidAgentUrl;
 
     fn from_str(text: &str) -> Result<Self, InvalidAgentUrl> {
-        let parse = || {
-            let url = Url::parse(text).ok()?;
-            let secure = match url.scheme() {
-                "https" => true,
-                "http" => false,
-                _ => return None,
-            };
-            let is_bare = url.username().is_empty()
-                && url.password().is_none()
-                && matches!(url.path(), "" | "/")
-                && url.query().is_none()
-                && url.fragment().is_none();
-            let host = Host::new(url.host_str()?).ok()?;
-            let is_reachable = secure || host.ip().is_some_and(|ip| ip.is_loopback());
-            (is_bare && is_reachable).then_some(Self { secure, host, port: url.port_or_known_default()? })
-        };
-        parse().ok_or_else(|| InvalidAgentUrl { text: text.chars().take(80).collect() })
+        let url = Self::parse_ipv4(text).or_else(|| Self::parse_any(text));
+        url.filter(|url| url.secure || url.host.ip().is_some_and(|ip| ip.is_loopback()))
+            .ok_or_else(|| InvalidAgentUrl { text: text.chars().take(80).collect() })
     }
 }
 
@@ -138,6 +152,22 @@ mod tests {
             "",
         ] {
             assert!(text.parse::<AgentUrl>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn both_parsers_agree() {
+        for text in ["https://10.0.0.1:443", "http://127.0.0.1:080", "https://0.0.0.0:0", "https://1.2.3.4:65535"] {
+            assert_eq!(AgentUrl::parse_ipv4(text), AgentUrl::parse_any(text), "{text}");
+        }
+        for text in [
+            "https://010.0.0.1:1",
+            "https://10.1:1",
+            "https://10.0.0.1:1/a",
+            "https://10.0.0.1:1@b",
+            "ftp://10.0.0.1:1",
+        ] {
+            assert_eq!(AgentUrl::parse_ipv4(text), None, "{text}");
         }
     }
 }

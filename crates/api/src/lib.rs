@@ -26,6 +26,7 @@ mod event;
 mod explain;
 mod follow;
 mod heartbeat;
+mod heartbeat_lines;
 mod idempotency;
 mod job;
 mod join_token;
@@ -104,6 +105,7 @@ pub use event::{Event, EventKind, Events, NoteAnswer, NoteRequest};
 pub use explain::{ExplainedReplica, ServiceExplanation};
 pub use follow::{Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundAnswer, RoundStep};
 pub use heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
+pub use heartbeat_lines::HeartbeatLines;
 pub use idempotency::IdempotencyKey;
 pub use job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunAnswer, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,

@@ -9,7 +9,7 @@ use icefield_cluster::{Applied, Command, State};
 use icefield_metrics::exposition::Histogram;
 use icefield_raft::{Group, Leader, ProposeError, blocking};
 use icefield_spec::{Millis, Name, Timestamp};
-use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::Clock;
@@ -108,6 +108,11 @@ impl Leading {
     /// Locks the observations for a longer use. No heartbeat is stored meanwhile.
     pub(crate) async fn hold(&self) -> OwnedMutexGuard<Option<Observations>> {
         Arc::clone(&self.seen).lock_owned().await
+    }
+
+    /// Locks the observations if nobody has them or waits for them.
+    pub(crate) fn try_hold(&self) -> Option<MutexGuard<'_, Option<Observations>>> {
+        self.seen.try_lock().ok()
     }
 
     /// Returns a receiver that is notified of each change of the observations.

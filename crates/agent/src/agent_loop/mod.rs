@@ -212,7 +212,11 @@ impl AgentLoop {
                     Ok(Shutdown::Leave) => return Some(Shutdown::Leave),
                     Err(_) => return None,
                 },
-                () = reached(&mut alarm, next) => {}
+                () = reached(&mut alarm, next) => if self.state.is_steady() && self.next_chore().is_none_or(|due| due > self.now()) {
+                    // Only health checks are due, and their start changes no report.
+                    next = self.act();
+                    continue;
+                },
                 () = self.tasks.ended() => continue,
             }
             if self.generation.check(self.now()) {
@@ -335,22 +339,26 @@ impl AgentLoop {
             };
             let (actions, next) = decide(wanted, &mut self.state, now);
             if actions.is_empty() {
-                let ports = self.foreign_ports.next().into_iter().chain(self.sizes.next()).min();
-                let next = [
-                    next,
-                    self.reloads.next(),
-                    self.drift.next(),
-                    self.memory_checks.next(),
-                    self.generation.next(),
-                    ports,
-                    self.ended_logs.next(),
-                ];
-                return next.into_iter().flatten().min().map(|next| self.beginning + next);
+                return next.into_iter().chain(self.next_chore()).min().map(|next| self.beginning + next);
             }
             for action in actions {
                 self.carry_out(action);
             }
         }
+    }
+
+    /// Returns the time of the next work that `core` does not decide on.
+    fn next_chore(&self) -> Option<Moment> {
+        let times = [
+            self.reloads.next(),
+            self.drift.next(),
+            self.memory_checks.next(),
+            self.generation.next(),
+            self.foreign_ports.next(),
+            self.sizes.next(),
+            self.ended_logs.next(),
+        ];
+        times.into_iter().flatten().min()
     }
 
     fn carry_out(&mut self, action: Action) {

@@ -220,15 +220,15 @@ impl Runs {
     pub(super) fn check_health(&self, id: &ReplicaId, health: Health, tasks: &mut Tasks) {
         let Some(run) = self.runs.get(id) else { return };
         let order = &run.order;
-        // An earlier agent may have started the process, so its secrets are read from its environment.
-        let secrets = match (&order.secret, &run.process, &health.probe) {
-            (Some(secret), Some(process), Probe::Exec { .. }) => process.variables(&secret.names),
-            _ => Vec::new(),
-        };
-        let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
-        let (shim, enter) = (with("check"), order.sandbox.as_ref().map(|_| with("command")));
-        let authorities = Arc::clone(&self.authorities);
-        let replica = CheckedReplica { order: Arc::clone(order), secrets, shim, enter, authorities };
+        let mut replica = CheckedReplica::new(Arc::clone(order), Arc::clone(&self.authorities));
+        if matches!(health.probe, Probe::Exec { .. }) {
+            // An earlier agent may have started the process, so its secrets are read from its environment.
+            if let (Some(secret), Some(process)) = (&order.secret, &run.process) {
+                replica.secrets = process.variables(&secret.names);
+            }
+            let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
+            (replica.shim, replica.enter) = (with("check"), order.sandbox.as_ref().map(|_| with("command")));
+        }
         let id = id.clone();
         tasks.spawn(async move {
             let result = run_check(&health, &replica).await;

@@ -48,9 +48,9 @@ impl Sizes {
         self.due = Some(at);
     }
 
-    /// Returns the time of the next look.
-    pub(super) const fn next(&self) -> Option<Moment> {
-        self.due
+    /// Returns the time of the next look, or that at which a kill is no longer reported.
+    pub(super) fn next(&self) -> Option<Moment> {
+        self.killed.values().map(|(_, at)| *at + REPORTED_FOR).chain(self.due).min()
     }
 }
 

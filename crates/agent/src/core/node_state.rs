@@ -148,6 +148,11 @@ impl NodeState {
         healthy.map(|(id, _)| id)
     }
 
+    /// True if all replicas are healthy or done. The mere passing of time then leads to nothing but health checks.
+    pub(crate) fn is_steady(&self) -> bool {
+        self.replicas.values().all(|replica| replica.state() == ReplicaState::Healthy || replica.is_done())
+    }
+
     /// True if no replica has a process.
     pub(crate) fn is_stopped(&self) -> bool {
         self.replicas.values().all(|replica| matches!(replica.phase, Phase::Down { .. }))

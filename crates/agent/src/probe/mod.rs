@@ -36,6 +36,13 @@ pub(crate) struct CheckedReplica {
     pub(crate) authorities: Arc<Path>,
 }
 
+impl CheckedReplica {
+    /// Creates one without the parts that only a command needs.
+    pub(crate) const fn new(order: Arc<RunOrder>, authorities: Arc<Path>) -> Self {
+        Self { order, secrets: Vec::new(), shim: Vec::new(), enter: None, authorities }
+    }
+}
+
 /// Runs a health check and waits for its result, up to its timeout.
 pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> CheckResult {
     let is_forwarded = replica.order.sandbox.as_ref().is_some_and(|sandbox| sandbox.forwards_ports);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use icefield_api::operations::StreamHeartbeats;
-use icefield_api::{Alive, HeartbeatReply};
+use icefield_api::{Alive, HeartbeatLines, HeartbeatReply};
 use icefield_spec::Name;
 use reqwest::Response;
 use tokio::io::{AsyncWriteExt, DuplexStream};
@@ -26,6 +26,7 @@ struct OpenStream {
     certificates: u64,
     heartbeats: DuplexStream,
     answers: Response,
+    lines: HeartbeatLines,
 }
 
 impl HeartbeatStream {
@@ -58,16 +59,15 @@ impl HeartbeatStream {
         self.used = Some(Instant::now());
         let mut open = match open {
             Some(mut open) => {
-                let mut line = serde_json::to_vec(alive).ok()?;
-                line.push(b'\n');
-                open.heartbeats.write_all(&line).await.ok()?;
+                open.heartbeats.write_all(&open.lines.write_heartbeat(*alive).ok()?).await.ok()?;
                 open
             }
             None => {
                 let call = client.prepare(StreamHeartbeats, [node], alive).ok()?.timeout(None).with_stream();
                 let answers = call.request.send(&client.http.client(), server, client.token.as_deref()).await.ok();
                 let answers = answers.filter(|answers| answers.status().is_success())?;
-                OpenStream { server: server.clone(), certificates, heartbeats: call.request.take_stream()?, answers }
+                let (heartbeats, lines) = (call.request.take_stream()?, HeartbeatLines::default());
+                OpenStream { server: server.clone(), certificates, heartbeats, answers, lines }
             }
         };
         let reply = open.read_answer().await?;
@@ -87,6 +87,6 @@ impl OpenStream {
             let chunk = self.answers.chunk().await.ok()?;
             line.extend_from_slice(&chunk.filter(|chunk| line.len() + chunk.len() <= Self::LONGEST)?);
         }
-        serde_json::from_slice(&line).ok()
+        self.lines.read_reply(&line).ok()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
@@ -9,17 +10,21 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
-use icefield_api::{Alive, ErrorCode, Heartbeat, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch};
+use icefield_api::{
+    Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch,
+};
 use icefield_cluster::access::Caller;
 use icefield_cluster::observe::check_reach;
 use icefield_raft::Leader;
 use icefield_spec::Name;
+use tokio::time::{Instant, sleep_until};
 
 use super::app::{App, name};
 use super::body::JsonBody;
 use super::duplex::RequestLines;
 use super::failure::Failure;
 use super::sender::Sender;
+use crate::relay::leaders_reply;
 
 /// The most nodes of a fleet whose agents are sent to the leader. Followers get too few heartbeats from so few to fill batches, so
 /// their detour only doubles the work.
@@ -61,7 +66,14 @@ pub(crate) async fn stream(
     body: Body,
 ) -> Result<Response, Failure> {
     let mut ends = app.ends.clone();
-    let mut heartbeats = StreamedHeartbeats { node: name(&node)?, app, sender, lines: RequestLines::new(body) };
+    let mut heartbeats = StreamedHeartbeats {
+        node: name(&node)?,
+        app,
+        sender,
+        body: RequestLines::new(body),
+        lines: HeartbeatLines::default(),
+        earliest: Instant::now(),
+    };
     let Some(first) = heartbeats.answer_next().await? else { return Ok(().into_response()) };
     let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.answer_next().await.ok()??, heartbeats)));
     let answers = iter([first]).chain(rest).take_until(async move { drop(ends.wait_for(|ends| *ends).await) });
@@ -73,17 +85,29 @@ struct StreamedHeartbeats {
     app: Arc<App>,
     node: Name,
     sender: Sender,
-    lines: RequestLines,
+    body: RequestLines,
+    lines: HeartbeatLines,
+    /// The time before which the next heartbeat is not answered.
+    earliest: Instant,
 }
 
 impl StreamedHeartbeats {
     /// The most bytes of a heartbeat's line.
     const LONGEST: usize = 1 << 10;
+    /// The shortest time between two answers. The limits on requests count a stream only once.
+    const APART: Duration = Duration::from_millis(10);
 
     /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
     async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        let line = self.lines.next(Self::LONGEST).await?;
-        let alive = serde_json::from_slice(&line)
+        let line = self.body.next(Self::LONGEST).await?;
+        let now = Instant::now();
+        if now < self.earliest {
+            sleep_until(self.earliest).await;
+        }
+        self.earliest = self.earliest.max(now) + Self::APART;
+        let alive = self
+            .lines
+            .read_heartbeat(&line)
             .map_err(|error| Failure::invalid(format!("a line of the body is no heartbeat: {error}")))?;
         // The machine may have been removed since the stream began.
         let Sender { caller, presented, .. } = &self.sender;
@@ -92,19 +116,18 @@ impl StreamedHeartbeats {
         }
         let reply = confirm(&self.app, &self.node, alive, line.len()).await?;
         // Endpoints can be large, and nobody is charged for the memory of an unread line.
-        let answer = reply.endpoints.is_empty().then(|| serde_json::to_vec(&reply).ok()).flatten();
-        Ok(answer.map(|mut answer| {
-            answer.push(b'\n');
-            answer
-        }))
+        Ok(reply.endpoints.is_empty().then(|| self.lines.write_reply(reply).ok()).flatten())
     }
 }
 
 /// Answers a confirmation of `bytes` bytes.
 async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, Failure> {
-    let reply = match app.relay.own_reply(app, node, &alive).await {
-        Some(own) => own,
-        None => pass_on(app, node.clone(), NodeMessage::Alive(alive), bytes).await?,
+    let reply = if let Some(reply) = app.relay.own_reply(app, node, &alive).await {
+        reply
+    } else if let Some(reply) = leaders_reply(app, node, alive).await {
+        reply
+    } else {
+        pass_on(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
     };
     Ok(complete(app, reply).await)
 }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use icefield_api::{ErrorCode, HeartbeatReply, NodeAnswer, NodeMessage, NodeSample, RelayAnswer, RelayBatch};
+use icefield_api::{Alive, ErrorCode, HeartbeatReply, NodeAnswer, NodeMessage, NodeSample, RelayAnswer, RelayBatch};
 use icefield_cluster::observe::{Observations, is_removed};
 use icefield_cluster::reconcile::{Config, every, lease};
 use icefield_cluster::{Command, State, view};
 use icefield_plan::GenerationNumber;
+use icefield_raft::Leader;
 use icefield_spec::{Name, Revision, Timestamp};
 
 use crate::http::{App, Failure, blocking, settle, take_sample};
@@ -24,14 +25,7 @@ const SMALL: usize = 8;
 pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayAnswer, Failure> {
     let RelayBatch { vouching, messages } = batch;
     let mut seen = app.leading.hold().await;
-    let state = app.group.state().await;
-    let intake = Intake {
-        config: app.leading.config(&state),
-        state,
-        session: vouching.as_ref().map(|vouching| vouching.session),
-        servers: app.roster.borrow().as_ref().map(|roster| roster.revision),
-        now: app.clock.now(),
-    };
+    let intake = Intake::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
     let (is_small, leading) = (messages.len() <= SMALL, Arc::clone(&app.leading));
     let take = move || {
         let seen = seen.as_mut()?;
@@ -47,6 +41,26 @@ pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayAns
         answer.await.unwrap_or_else(|failure| NodeAnswer::Refused(failure.into_body()))
     });
     Ok(RelayAnswer { answers: join_all(answers).await, continues })
+}
+
+/// Answers a confirmation without a batch, if this server leads a small fleet and has to wait for nothing.
+///
+/// It does not queue for the observations: the leader's loop would then wait behind the threads that serve everybody.
+pub(crate) async fn leaders_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
+    if !matches!(*app.group.leader().borrow(), Leader::Me(_)) {
+        return None;
+    }
+    let mut seen = app.leading.try_hold()?;
+    let (seen, intake) = (seen.as_mut()?, Intake::new(app, None).await);
+    if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
+        return None;
+    }
+    let taken = intake.take(seen, node, NodeMessage::Alive(alive));
+    app.leading.publish(seen);
+    match taken {
+        Ok(Remainder::Nothing(NodeAnswer::Heard(reply))) => Some(*reply),
+        _ => None,
+    }
 }
 
 /// The facts that all messages of a batch are judged by.
@@ -67,6 +81,12 @@ enum Remainder {
 }
 
 impl Intake {
+    async fn new(app: &App, session: Option<u64>) -> Self {
+        let state = app.group.state().await;
+        let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
+        Self { config: app.leading.config(&state), state, session, servers, now: app.clock.now() }
+    }
+
     fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, Failure> {
         let Self { state, config, now, .. } = self;
         let (is_known, is_quiet, registration) = match message {

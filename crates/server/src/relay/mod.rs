@@ -3,7 +3,7 @@
 //! An agent keeps one connection to any server. That server answers what it can by itself: plans from its copy of the state,
 //! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`vouched`).
 //! The rest goes to the leader in batches (`queue`), which `leader` answers. The leader's own agents take the same way.
-//! In a small fleet, followers send their agents to the leader (`http::heartbeats`).
+//! In a small fleet, followers send their agents to the leader (`http::heartbeats`), which answers confirmations at once if it can.
 
 mod endpoints;
 mod leader;
@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::endpoints::EndpointFeed;
-pub(crate) use self::leader::answer;
+pub(crate) use self::leader::{answer, leaders_reply};
 use self::queue::{MessageQueue, Pending};
 use self::vouched::VouchedNodes;
 use self::waiters::Waiters;

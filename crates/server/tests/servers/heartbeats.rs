@@ -24,6 +24,11 @@ async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, 
     }
 }
 
+async fn is_any_lost(group: &Group) -> bool {
+    let events = group.client().events(None, Duration::ZERO).await.unwrap().events;
+    events.iter().any(|event| event.message.starts_with("lost"))
+}
+
 #[test]
 fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
     let mut group = Group::start(3);
@@ -40,8 +45,7 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
             assert!(stream.is_open() && !reply.unknown && reply.time.is_some());
             assert_eq!(reply.leader, Some(group.url(leader)), "the fleet is small");
         }
-        let events = group.client().events(None, Duration::ZERO).await.unwrap().events;
-        assert!(!events.iter().any(|event| event.message.starts_with("lost")), "{events:?}");
+        assert!(!is_any_lost(&group).await);
         assert!(stream.send(&client, &node, &Alive { number: 99, ..alive }).await.unwrap().unknown);
         (alive, stream)
     });
@@ -50,6 +54,10 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
     assert!(began.elapsed() < Duration::from_secs(3), "the server does not wait for the stream");
     group.block_on(stream.send(&client, &node, &alive)).unwrap();
     assert!(!stream.is_open());
+    while !group.block_on(is_any_lost(&group)) {
+        assert!(began.elapsed() < Duration::from_secs(30), "without heartbeats, the node is lost");
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]
@@ -78,7 +86,11 @@ fn a_stream_ends_at_the_first_line_that_is_no_heartbeat() {
         group.block_on(send_with(format!("{}/v1/nodes/n1/alive/stream", group.url(0)), "POST", &body, &[]))
     };
     assert_eq!(send(format!("{good}\n").repeat(3)).text.lines().count(), 3);
-    for bad in ["junk\n".to_owned(), "\n".to_owned(), format!("{}{good}\n", " ".repeat(1_024))] {
+    let began = Instant::now();
+    assert_eq!(send(format!("{good}\n{}", "\n".repeat(30))).text.lines().count(), 31);
+    assert!(began.elapsed() >= Duration::from_millis(300), "a flood is answered at the server's pace");
+    assert_eq!(send(format!("\n{good}\n")).status, 400, "there is nothing to repeat");
+    for bad in ["junk\n".to_owned(), format!("{}{good}\n", " ".repeat(1_024))] {
         assert_eq!(send(format!("{bad}{good}\n")).status, 400, "{bad:?}");
         assert_eq!(send(format!("{good}\n{bad}{good}\n")).text.lines().count(), 1, "{bad:?}");
     }
