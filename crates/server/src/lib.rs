@@ -41,6 +41,7 @@ pub use begin::Begin;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leading::Leading;
+pub use monitoring::{HardwareReports, RiskWatch};
 pub use restore::{RestoreSecrets, restore};
 pub use security::{AuditSink, Security, SecurityError};
 pub use server::{Server, ServerConfig, ServerError, StartError};

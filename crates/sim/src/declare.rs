@@ -190,12 +190,12 @@ pub(crate) fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text:
     text.parse().expect("it is written here, and as a name is to be")
 }
 
-fn unit(version: &str, cpu: u64) -> Unit {
+pub(crate) fn unit(version: &str, cpu: u64) -> Unit {
     let run = Run::Exec { command: vec!["serve".into(), version.into()] };
     Unit::new(run, Cpu::from_millis(cpu), Bytes::new(64 << 20))
 }
 
-fn service(replicas: u32, unit: Unit) -> Service {
+pub(crate) fn service(replicas: u32, unit: Unit) -> Service {
     let update = Update { healthy_for: Millis::new(500), deadline: Millis::new(20_000), ..Update::default() };
     Service { rules: Rules::default(), update, ..Service::new(replicas, unit) }
 }

@@ -7,6 +7,7 @@
 //! added, removed and moved to other addresses. Then all faults end, and the cluster must become as declared.
 //!
 //! - [`run`] runs one seed and returns its [`Outcome`]. [`Tally`] adds up many.
+//! - [`warnings`] is a run of its own, in which machines fail with and without signs before.
 //! - `world` puts the parts together: `server`, `agent` on its `machine` with `process`es and a `system`, and `client`,
 //!   on the `network` and on `disk`s. `transport` carries Raft messages.
 //! - `faults` causes the faults, and the `operator` changes the servers meanwhile.
@@ -42,6 +43,7 @@ mod tally;
 mod trace;
 mod transport;
 mod volumes;
+pub mod warnings;
 mod world;
 
 pub use outcome::{Failure, Outcome};

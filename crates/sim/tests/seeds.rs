@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::thread::available_parallelism;
 
+use icefield_sim::warnings::{self, Reaction, Scenario};
 use icefield_sim::{Outcome, Setup, Tally, run};
 
 /// The number of seeds.
@@ -77,4 +78,13 @@ fn agents_that_never_learn_of_other_servers_are_found_out() {
 #[test]
 fn servers_that_believe_their_own_old_list_alone_are_found_out() {
     breaks(Setup { learning_servers: false, ..Setup::default() }, "every joined server votes in the end");
+}
+
+#[test]
+fn replicas_leave_machines_that_report_errors_before_they_fail() {
+    let scenario = Scenario { seed: 1, failures: 8, announced: 1.0, false_alarms: 0.0 };
+    let [ignored, avoided] =
+        [Reaction::Ignore, Reaction::Avoid].map(|reaction| warnings::run(&scenario, reaction).unwrap());
+    assert!(ignored.interrupted > 20 && ignored.moves >= ignored.interrupted, "{ignored:?}");
+    assert!(avoided.interrupted < ignored.interrupted / 2, "{avoided:?}, {ignored:?}");
 }

@@ -23,6 +23,9 @@ pub(crate) struct RightSizeArguments {
     /// planetlab-DATE.csv.gz: a line for each machine, with its name and 288 percentages
     #[arg(long, value_name = "DIR")]
     traces: Option<PathBuf>,
+    /// Simulate this many failures of nodes for each share of warnings; 200 take some minutes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    failures: Option<u32>,
     /// Run examples/rush for three of its days, and draw the last one as SVG into this file
     #[arg(long, value_name = "FILE")]
     rush: Option<PathBuf>,
@@ -33,7 +36,7 @@ pub(crate) struct RightSize {
     name: &'static str,
     traces: Option<Vec<traces::TraceResults>>,
     planetlab: Option<Vec<planetlab::PairResults>>,
-    failures: Vec<failures::FailureResults>,
+    failures: Option<Vec<failures::FailureResults>>,
     /// The time to find the sizes of 10,000 services with three replicas each, from two days that were read before.
     sizes_ms: f64,
     /// The slowest of 100 steps for 10,000 services, each with a forecast.
@@ -46,8 +49,8 @@ pub(crate) struct RightSize {
 
 pub(crate) async fn measure(common: &Common, arguments: &RightSizeArguments) -> Result<RightSize, Failure> {
     let traces = arguments.traces.as_deref().map(traces::measure).transpose()?;
-    let (planetlab, failures) =
-        (arguments.traces.as_deref().map(planetlab::measure).transpose()?, failures::measure()?);
+    let planetlab = arguments.traces.as_deref().map(planetlab::measure).transpose()?;
+    let failures = arguments.failures.map(failures::measure).transpose()?;
     let ((decide_ms, learn_ms), sizes_ms) = (speed()?, speed_of_sizes());
     let rush = match &arguments.rush {
         Some(chart) => Some(rush::measure(common, chart).await?),

@@ -35,6 +35,7 @@ pub(crate) use self::outside::{Outside, OutsideError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
 pub(crate) use self::rebalance::outlook;
+pub use self::risks::{HardwareReports, RiskWatch};
 use self::store::HistoryStore;
 pub(crate) use self::traces::Traces;
 use crate::http::App;

@@ -10,9 +10,9 @@ use icefield_spec::{Name, Timestamp};
 /// The milliseconds by which a clock may differ from the median of all. A sample may take a while to arrive.
 const CLOCK_TOLERANCE: u64 = 10_000;
 
-/// The knowledge of one term.
+/// The leader's scores for the risks of nodes during one term.
 #[derive(Debug, Default)]
-pub(super) struct RiskWatch {
+pub struct RiskWatch {
     /// The scores; `None` before the first step.
     risks: Option<Risks>,
     /// The nodes at the last step.
@@ -22,7 +22,7 @@ pub(super) struct RiskWatch {
 /// The newest report of each node's hardware since the last step, with the milliseconds by which its clock was ahead. It has a lock
 /// of its own, so that no sample waits while a large fleet is judged.
 #[derive(Debug, Default)]
-pub(crate) struct HardwareReports(BTreeMap<Name, (Hardware, i64)>);
+pub struct HardwareReports(BTreeMap<Name, (Hardware, i64)>);
 
 #[derive(Debug, Clone, Copy)]
 struct LastSeen {
@@ -33,15 +33,16 @@ struct LastSeen {
 
 impl HardwareReports {
     /// Notes the report of a node, which has arrived `now`.
-    pub(crate) fn add(&mut self, node: &Name, hardware: Hardware, now: Timestamp) {
+    pub fn add(&mut self, node: &Name, hardware: Hardware, now: Timestamp) {
         let ahead = hardware.clock.millis().checked_signed_diff(now.millis()).unwrap_or(i64::MAX);
         self.0.insert(node.clone(), (hardware, ahead));
     }
 }
 
 impl RiskWatch {
-    /// Ends a step in which the heartbeats of the nodes `late`, which are sorted, came late. Returns the risks that have changed.
-    pub(super) fn step(
+    /// Ends a step in which the heartbeats of the nodes `late`, which are sorted, came late. `now` is in seconds. Returns the
+    /// risks that have changed.
+    pub fn step(
         &mut self,
         state: &State,
         nodes: &[NodeStatus],
