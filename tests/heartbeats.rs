@@ -1,5 +1,6 @@
 //! The way of heartbeats in a small fleet with TLS: in a stream, to the leader.
 
+use std::fs;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
@@ -89,4 +90,31 @@ fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
         }
     });
     assert!(refusal.contains("the authority of this machine's certificate was replaced"), "{refusal}");
+}
+
+#[test]
+fn a_second_agent_of_a_node_starts_its_singleton_only_when_that_of_the_first_has_ended() {
+    let mut cluster = SecureCluster::start();
+    cluster.join(&["n1"]);
+    let seconds = format!("100{}.5", std::process::id());
+    let service =
+        format!("service(\"one\", run = exec([\"sleep\", \"{seconds}\"]), memory = \"16MiB\", singleton = True)");
+    let file = format!("cluster(\"twice\")\nnode(\"n1\", cpu = 1, memory = \"1GiB\")\n{service}\n");
+    cluster.environment.ok(["apply", cluster.environment.write("icefield.star", &file).to_str().unwrap(), "--yes"]);
+    let running = || {
+        let commands =
+            fs::read_dir("/proc").unwrap().flatten().flat_map(|entry| fs::read(entry.path().join("cmdline")));
+        commands.filter(|command| command.ends_with(format!("sleep\0{seconds}\0").as_bytes())).count()
+    };
+    wait_for("the first process", || running() == 1);
+    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    // It has the folder and the address of n2, and the name of n1.
+    let mut second = cluster.agent_arguments("n2", &["s1"], &["--join", &token]);
+    second[2] = "n1".into();
+    cluster.spawn("n2", second);
+    wait_for("the process of the second agent", || {
+        let has_started = cluster.read_log("n2").contains("started replica=one/0");
+        assert!(running() <= 1, "it runs twice");
+        has_started
+    });
 }

@@ -88,6 +88,9 @@ pub struct Heartbeat {
     /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Line>,
+    /// The device and the inode of the agent's folder. Agents on one machine take over each other's replicas only if they share it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<[u64; 2]>,
     /// The volumes that the node copies from others.
     #[serde(
         default,
@@ -156,6 +159,7 @@ impl Heartbeat {
             killed: Vec::new(),
             ended_logs: Vec::new(),
             boot: None,
+            folder: None,
             copies: Vec::new(),
             log_sinks: Vec::new(),
             clock: None,

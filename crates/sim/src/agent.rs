@@ -164,6 +164,7 @@ impl Agent {
             killed: Vec::new(),
             ended_logs: Vec::new(),
             boot: None,
+            folder: None,
             copies,
             log_sinks: Vec::new(),
             leaving: false,

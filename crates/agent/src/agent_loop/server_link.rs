@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
@@ -207,6 +208,7 @@ impl AgentLoop {
             beginning: self.beginning,
             started: self.started,
             boot: boot_id().ok().map(Line::from),
+            folder: self.launcher.home.root().metadata().ok().map(|folder| [folder.dev(), folder.ino()]),
             clock: self.clock.as_ref().map_or_else(|| watch::channel(None).1, |clock| clock.reports()),
             contact: contact.clone(),
             watched: watch::Sender::new(None),

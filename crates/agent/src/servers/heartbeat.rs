@@ -64,6 +64,8 @@ pub(crate) struct Heartbeats {
     pub(crate) started: Timestamp,
     /// The boot id of this machine.
     pub(crate) boot: Option<Line>,
+    /// The device and the inode of `data`.
+    pub(crate) folder: Option<[u64; 2]>,
     /// The newest measurement of the machine's clock.
     pub(crate) clock: watch::Receiver<Option<ClockReport>>,
     /// The time at which the last answered heartbeat was sent.
@@ -276,6 +278,7 @@ impl Heartbeats {
             log_sinks: report.log_sinks.clone(),
             disk,
             boot: self.boot.clone(),
+            folder: self.folder,
             clock: self.clock.borrow().clone(),
             runaway_ppm: None,
             leaving: false,

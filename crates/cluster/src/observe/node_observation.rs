@@ -29,6 +29,8 @@ pub(crate) struct NodeObservation {
     pub(super) started: Timestamp,
     /// The boot id of its machine, if the agent reports it.
     pub(super) boot: Option<Line>,
+    /// The device and the inode of its agent's folder, if the agent reports them.
+    pub(super) folder: Option<[u64; 2]>,
     pub(super) predecessors: Predecessors,
     /// The number of the agent's last full report.
     pub(super) number: u64,
@@ -76,8 +78,8 @@ impl NodeObservation {
     /// Creates the knowledge from a `heartbeat` that arrived at `at`, when this server's total deafness was `deaf`.
     /// `before` is the knowledge so far.
     pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, deaf: Millis, before: Option<&Self>) -> Self {
+        let predecessors = Predecessors::of(&heartbeat, before);
         let replicas = heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();
-        let predecessors = Predecessors::of(heartbeat.started, heartbeat.boot.as_deref(), before);
         let mut observed = Self {
             heard_at: at,
             reported_at: at,
@@ -86,6 +88,7 @@ impl NodeObservation {
             promised: before.map_or(Timestamp::EPOCH, |before| before.promised),
             started: heartbeat.started,
             boot: heartbeat.boot,
+            folder: heartbeat.folder,
             predecessors,
             number: heartbeat.number,
             cache: heartbeat.cache,

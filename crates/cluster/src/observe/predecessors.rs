@@ -1,4 +1,4 @@
-use icefield_api::EventKind;
+use icefield_api::{EventKind, Heartbeat};
 use icefield_spec::{Millis, Name, Timestamp};
 
 use super::Observations;
@@ -12,8 +12,8 @@ use super::node_observation::NodeObservation;
 pub(super) struct Predecessors {
     /// The times when they were started, the last one at the end.
     started: Vec<Timestamp>,
-    /// The time until which one on another machine may still run singletons.
-    promised: Timestamp,
+    /// The time until which singletons were promised to one on another machine, or with another folder.
+    promised: Option<Timestamp>,
     /// True once an event says that one of them still runs.
     reported: bool,
 }
@@ -24,11 +24,10 @@ impl Predecessors {
     /// The silence of the current agent after which an earlier one may take its place again.
     const SILENCE: Millis = Millis::new(60_000);
 
-    /// Returns the predecessors of the agent that was `started` then, on a machine that booted as `boot`. `before` is what was
-    /// last heard of the node.
-    pub(super) fn of(started: Timestamp, boot: Option<&str>, before: Option<&NodeObservation>) -> Self {
+    /// Returns the predecessors of the agent that has sent `heartbeat`. `before` is what was last heard of the node.
+    pub(super) fn of(heartbeat: &Heartbeat, before: Option<&NodeObservation>) -> Self {
         let Some(before) = before else { return Self::default() };
-        let mut all = before.predecessors.clone();
+        let (started, mut all) = (heartbeat.started, before.predecessors.clone());
         if before.started == started {
             return all;
         }
@@ -37,9 +36,9 @@ impl Predecessors {
         if all.started.len() > Self::MOST {
             all.started.remove(0);
         }
-        // A new agent on the same machine takes over what still runs. One on another machine would start it a second time.
-        if boot.is_some() && before.boot.is_some() && boot != before.boot.as_deref() {
-            all.promised = all.promised.max(before.promised);
+        // A new agent with the same folder on the same machine takes over what still runs. Any other would start it a second time.
+        if differ(heartbeat.boot.as_ref(), before.boot.as_ref()) || differ(heartbeat.folder, before.folder) {
+            all.promised = all.promised.max(Some(before.promised));
         }
         Self { reported: false, ..all }
     }
@@ -49,11 +48,11 @@ impl Predecessors {
         let is_there = !current.leaving && !current.handing_over && silence < Self::SILENCE;
         is_there && self.started.contains(&started)
     }
+}
 
-    /// Returns true if one of them may still run singletons at `now`.
-    pub(super) fn may_run_singletons(&self, now: Timestamp) -> bool {
-        now < self.promised
-    }
+/// Returns true if both are known, and not the same.
+fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
 impl Observations {
@@ -73,16 +72,14 @@ impl Observations {
         true
     }
 
-    /// Returns true if an earlier agent of `node` on another machine may still run its singletons.
-    pub(crate) fn may_run_elsewhere(&self, node: &str, now: Timestamp) -> bool {
-        self.nodes.get(node).is_some_and(|observed| observed.predecessors.may_run_singletons(now))
+    /// Returns the end of the promises to earlier agents of `node` whose singletons the current one cannot take over.
+    pub(crate) fn promised_elsewhere(&self, node: &str) -> Option<Timestamp> {
+        self.nodes.get(node)?.predecessors.promised
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::Heartbeat;
-
     use super::*;
     use crate::Command;
     use crate::observe::sample::heartbeat;
@@ -103,7 +100,7 @@ mod tests {
         assert!(seen.is_replaced(&n1, time(5), time(202)));
         let Some(Command::Note { notes, .. }) = seen.take_notes(&Sample::default().state, time(203)) else { panic!() };
         assert_eq!(notes.len(), 1, "one event for both");
-        assert!(seen.may_run_elsewhere("n1", time(2_999)) && !seen.may_run_elsewhere("n1", time(3_000)));
+        assert_eq!(seen.promised_elsewhere("n1"), Some(time(3_000)));
         assert!(!seen.is_replaced(&n1, time(5), time(90_000)), "the later one is gone");
     }
 
@@ -113,6 +110,8 @@ mod tests {
         seen.heartbeat(&n1, beat(5, "a"), time(100));
         seen.promise("n1", time(3_000));
         seen.heartbeat(&n1, beat(7, "a"), time(200));
-        assert!(!seen.may_run_elsewhere("n1", time(201)));
+        assert_eq!(seen.promised_elsewhere("n1"), None);
+        seen.heartbeat(&n1, Heartbeat { folder: Some([1, 2]), ..beat(8, "a") }, time(300));
+        assert_eq!(seen.promised_elsewhere("n1"), None, "the earlier version has named no folder");
     }
 }

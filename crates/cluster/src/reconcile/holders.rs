@@ -20,8 +20,9 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
         }
         let newest = state.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
         let observed = seen.node(node.as_str());
-        let has_stopped =
-            observed.is_some_and(|observed| observed.generation == newest && !observed.replicas.contains_key(replica));
+        let has_stopped = observed
+            .is_some_and(|observed| observed.generation == newest && !observed.replicas.contains_key(replica))
+            && !may_run_elsewhere(seen, config, node, now);
         let reason = if has_stopped {
             "it has stopped it"
         } else if now >= config.surely_over(until(seen, inherited, node.as_str()), inherited) {
@@ -41,17 +42,22 @@ fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
     seen.promised(node).max(seen.since() + inherited)
 }
 
+/// Returns true if an earlier agent of `node` may still run singletons that the current one does not know of.
+fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Timestamp) -> bool {
+    seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.surely_over(until, config.longest_lease))
+}
+
 /// Promises `node`, which has just sent a heartbeat, that it may run its singletons for the returned time. Returns
 /// `None` if nothing can be promised, because the node does not have its newest generation yet: it may be about to
 /// start a singleton that another node has by now. The same holds while an earlier agent of the node may run them on another
-/// machine.
+/// machine or from another folder.
 ///
 /// `state` must have been confirmed after the heartbeat. Otherwise another server may lead, and count the wait from an
 /// earlier time.
 pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &Name, now: Timestamp) -> Option<Millis> {
     let record = state.nodes.get(node).filter(|record| !record.lost)?;
     let observed = seen.node(node.as_str()).filter(|observed| observed.generation == record.generation)?;
-    if !state.has_singletons(node.as_str()) || seen.may_run_elsewhere(node.as_str(), now) {
+    if !state.has_singletons(node.as_str()) || may_run_elsewhere(seen, config, node, now) {
         return None;
     }
     let lease = match observed.handing_over {
@@ -132,6 +138,27 @@ mod tests {
         let other = Observations::new(time(12_000));
         assert_eq!(released(&sample, &other, time(18_619)), None, "the promises of the leader before are unknown");
         assert_eq!(released(&sample, &other, time(18_620)).unwrap(), "its lease has run out");
+    }
+
+    #[test]
+    fn an_agent_with_another_folder_neither_gets_nor_gives_up_what_the_one_before_may_still_run() {
+        let (mut sample, mut seen) = (removed(), Observations::new(time(0)));
+        let hear = |sample: &Sample, seen: &mut Observations, agent: u64, now| {
+            let generation = GenerationNumber::new(sample.generation("n1"));
+            let report =
+                Heartbeat { generation, started: time(agent), folder: Some([1, agent]), ..heartbeat(Vec::new()) };
+            seen.heartbeat(&name("n1"), report, time(now));
+            promise(&sample.state, seen, &Config::default(), &name("n1"), time(now)).is_some()
+        };
+        let promised = [(1, 10_000), (2, 10_100), (2, 12_619), (2, 12_620), (3, 12_700)];
+        assert_eq!(
+            promised.map(|(agent, now)| hear(&sample, &mut seen, agent, now)),
+            [true, false, false, true, false]
+        );
+        sample.remove("web/0");
+        hear(&sample, &mut seen, 3, 12_800);
+        assert_eq!(released(&sample, &seen, time(15_239)), None);
+        assert!(released(&sample, &seen, time(19_240)).is_some(), "no lease is longer than six seconds");
     }
 
     #[test]
