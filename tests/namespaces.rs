@@ -64,6 +64,9 @@ fn a_deployer_changes_the_services_of_the_own_namespace_alone() {
     cluster.environment.ok(["apply", file, "--yes"]);
     let sam = cluster.token(&["token", "create", "sam", "--role", "deployer", "--namespace", "shop"]);
     refused(&cluster.run_as(&sam, &["apply", file, "-D", "bank=hi", "--yes"]), "service bank/web");
+    let own = cluster.environment.write("own.star", "service(\"own\", run = exec([\"true\"]))\n");
+    refused(&cluster.run_as(&sam, &["apply", "-d", "bank", own.to_str().unwrap(), "--yes"]), "this needs bank");
+    cluster.until("a refused plan is audited", &["audit", "--json"], |log| log.to_string().contains("this needs bank"));
     let applied = cluster.run_as(&sam, &["apply", file, "-D", "shop=hi", "--yes"]);
     assert_eq!(applied.code, Some(0), "{applied:#?}");
     // For sam, "web" is the one of the own namespace.

@@ -51,7 +51,7 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
         ),
         Finding::new(
             "2.6",
-            "The audit log is also sent elsewhere",
+            "Servers are told to send the audit log elsewhere",
             Outcome::Warn,
             named(
                 programs

@@ -61,8 +61,9 @@ pub(super) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Re
         Ok(sender) => {
             let long_request = LongRequest::new(app, operation, &parts, &sender);
             // Some changes are only refused later, because the permission depends on their content. Those refusals are
-            // logged too.
-            let is_audited = operation.is_write || operation.kind == RequestKind::Session;
+            // logged too, also where a plan meets them first.
+            let is_audited =
+                operation.is_write || matches!(operation.kind, RequestKind::Session | RequestKind::Compute);
             let author = is_audited.then(|| sender.author.clone());
             parts.extensions.insert(sender);
             let answer = route.run(app, Request::from_parts(parts, body));
