@@ -93,7 +93,8 @@ pub enum RunError {
 pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Harm, RunError> {
     seed_elections(scenario.seed);
     Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
-        let (script, mut fleet) = (script::draw(scenario, reaction), Fleet::start(scenario.seed, reaction).await?);
+        let (script, mut fleet) =
+            (script::draw(scenario, reaction), FailingFleet::start(scenario.seed, reaction).await?);
         for step in 0..script.keys().next_back().map_or(0, |last| last + 1) {
             script.get(&step).into_iter().flatten().for_each(|(node, incident)| fleet.suffer(*node, *incident));
             fleet.judge((step * STEP) as u32).await?;
@@ -103,7 +104,7 @@ pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Harm, RunError> {
 }
 
 /// One server with its machines.
-struct Fleet {
+struct FailingFleet {
     world: World,
     server: Arc<Server>,
     watch: RiskWatch,
@@ -117,7 +118,7 @@ struct Fleet {
     harm: Harm,
 }
 
-impl Fleet {
+impl FailingFleet {
     async fn start(seed: u64, reaction: Reaction) -> Result<Self, RunError> {
         let world = World::new(seed, Setup::default(), [1, NODES, 0]);
         let founders = Founders::new(vec![Member::new(server_name(0), world.hub.address(0))]);
