@@ -35,9 +35,13 @@ const SERVICES: usize = 20;
 const REPLICAS: u32 = 10;
 /// The seconds of a step by the clock of the scores.
 const STEP: u64 = 600;
-/// The time between two looks at the cluster, and the longest wait for its rest.
+/// The time between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(250);
+/// The longest wait for replicas to leave a node with a high risk.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The longest wait for all replicas and machines. By the leader's clock the failures come within minutes, so it takes a machine with
+/// many for one that flaps, and delays its return.
+const GIVE_UP: Duration = Duration::from_secs(900);
 
 /// The failures of a run and their warnings.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -57,7 +61,7 @@ pub struct Scenario {
 pub enum Reaction {
     /// It replaces replicas only after their machine has failed.
     Ignore,
-    /// It avoids risks, but each run of errors is blamed on a random machine. So it moves as much, and knows nothing.
+    /// It avoids risks, but each run of errors is blamed on a random machine. So it moves at least as much, and knows nothing.
     Blind,
     /// It avoids risks.
     Avoid,
@@ -81,8 +85,8 @@ pub enum RunError {
     /// The only server does not lead, or has refused a command.
     #[error("the simulated server has refused a request")]
     Refused,
-    /// Replicas stay missing.
-    #[error("the simulated cluster has not replaced all replicas")]
+    /// Replicas stay missing, or the leader stays wrong about a machine.
+    #[error("the simulated cluster has not come to rest")]
     Incomplete,
 }
 
@@ -179,7 +183,7 @@ impl FailingFleet {
     /// Lets time pass until the leader knows which machines are off, all replicas run, and none is on a node with a high risk.
     /// Returns the nodes as the leader sees them then.
     async fn rest(&mut self) -> Result<Vec<NodeStatus>, RunError> {
-        let until = Instant::now() + PATIENCE;
+        let began = Instant::now();
         loop {
             sleep(LOOK).await;
             let state = self.server.group.state().await;
@@ -192,12 +196,12 @@ impl FailingFleet {
             };
             let is_whole = is_complete && self.world.agents.iter().zip(&self.failures).all(is_known);
             // Replicas may rightly stay at risk, if the others have no room for them.
-            let is_late = Instant::now() > until;
+            let is_late = began.elapsed() > PATIENCE;
             if is_whole && (is_late || !self.running.iter().any(is_at_risk)) {
                 let group = view::Group { api: String::new(), leader: None, servers: Vec::new() };
                 let nodes = self.server.leading.look(|seen| view::status(&state, seen, group).nodes).await;
                 return nodes.map_err(|_| RunError::Refused);
-            } else if is_late {
+            } else if began.elapsed() > GIVE_UP {
                 return Err(RunError::Incomplete);
             }
         }
