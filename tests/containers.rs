@@ -175,8 +175,8 @@ one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
 "#;
 
-/// Removes the agents' folder in systemd's hierarchy of version 1 whenever it is empty, as an agent does whose last replica ends.
-/// That goes on until the result is dropped.
+/// Keeps removing the agents' empty folder in systemd's hierarchy of version 1, until the result is dropped. An agent does the same
+/// when its last replica ends.
 fn remove_empty_groups() -> std::sync::Arc<()> {
     let guard = std::sync::Arc::new(());
     let wanted = std::sync::Arc::downgrade(&guard);

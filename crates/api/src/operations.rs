@@ -378,7 +378,7 @@ operations! {
     /// Reports that the node which this one watches no longer answers. The leader then has others try it.
     ReportUnreachable(Unreachable) -> Reach =
         post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
-    /// Confirms an agent's last report with each line, of JSON or empty for the same. An answer that is a number is the last with a new time.
+    /// Confirms an agent's last report with each line. An empty line repeats the last heartbeat; a number repeats the last answer at that time.
     StreamHeartbeats(Alive) -> Text =
         post("alive-stream", "/v1/nodes/{node}/alive/stream", Node, Report).changes_nothing().relayed().duplex();
 }
