@@ -1,7 +1,7 @@
 //! The real providers of Amazon, Google and Microsoft. They lie beside `terraform`, as conda-forge installs them.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -51,7 +51,7 @@ fn instances_get_their_seeds_and_another_type_replaces_them_with_providers() {
     let Some((terraform, moto_server)) = program("terraform").zip(program("moto_server")) else { return };
     let mut cluster = SecureCluster::start();
     use_local_providers(&mut cluster.environment, &terraform);
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let address = icefield_lab::reserve_port().unwrap();
     let mut moto = Command::new("setpriv");
     moto.args(["--pdeathsig", "KILL"]).arg(moto_server).args(["-H", "127.0.0.1", "-p", &address.port().to_string()]);
     let mut moto =

@@ -87,13 +87,16 @@ mod tests {
     use std::thread;
     use std::time::{Duration, Instant};
 
+    use icefield_lab::{reserve_port, reserve_port_of};
+
     use super::*;
 
     #[test]
     fn a_listener_is_noticed_and_its_end_too() {
         for (listen, ask) in [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.1"), ("127.0.0.1", "no-such-host")] {
-            let listener = TcpListener::bind((listen, 0)).unwrap();
-            let port = listener.local_addr().unwrap().port();
+            // Once the listener has ended, no other test may get the port.
+            let port = reserve_port_of(Ipv4Addr::UNSPECIFIED.into()).unwrap().port();
+            let listener = TcpListener::bind((listen, port)).unwrap();
             let ports = BTreeMap::from([(Name::new("http").unwrap(), port)]);
             assert_eq!(
                 first_port_in_use(ask, &ports, &BTreeMap::new()),
@@ -112,8 +115,9 @@ mod tests {
     }
 
     #[test]
-    fn a_port_for_udp_is_not_taken_by_a_tcp_listener() {
-        let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
+    fn a_port_is_in_use_only_for_the_protocol_of_its_socket() {
+        // The kernel gives out the ports of TCP and UDP separately. So the number is reserved, or another test could get it for TCP.
+        let socket = (0..100).find_map(|_| UdpSocket::bind(reserve_port().unwrap()).ok()).unwrap();
         let port = socket.local_addr().unwrap().port();
         let dns = Name::new("dns").unwrap();
         let ports = BTreeMap::from([(dns.clone(), port)]);

@@ -56,9 +56,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_reserved_port_is_for_the_servers_of_its_user() {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // Another test may get a free port first.
+        let mut free = (0..100).map(|_| TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
+        let (port, _reserved) = free.find_map(|port| Some((port, ReservedPort::take(port).ok()?))).unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let _reserved = ReservedPort::take(port).unwrap();
         assert!(ReservedPort::take(port).is_err(), "another cluster");
         for _ in 0..2 {
             assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
