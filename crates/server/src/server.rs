@@ -215,6 +215,7 @@ impl Server {
             throttle: Default::default(),
             denial_limits: crate::http::DenialLimits::new(),
             renewal_limits: RateLimits::new(App::RENEWALS).into(),
+            open_streams: Default::default(),
             joining_names: Default::default(),
             secret_reads: Default::default(),
             request_clock: Default::default(),

@@ -20,6 +20,7 @@ use super::joining_names::JoiningNames;
 use super::lineups::Lineups;
 use super::live::LiveView;
 use super::login::Logins;
+use super::open_streams::OpenStreams;
 use super::parse_memory::ParseMemory;
 use super::request_clock::RequestClock;
 use super::write::Write;
@@ -67,6 +68,8 @@ pub(crate) struct App {
     pub(crate) unreachable_limits: std::sync::Mutex<RateLimits<Name>>,
     /// Limits the short requests of machines that are forwarded at once. Each needs a connection to the leader.
     pub(crate) forward_turns: tokio::sync::Semaphore,
+    /// Limits the streams of heartbeats.
+    pub(crate) open_streams: OpenStreams,
     /// The names of pools that machines are joining under.
     pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.

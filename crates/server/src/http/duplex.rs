@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream};
 use axum::extract::Request;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Version};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -27,6 +29,17 @@ use super::requester::Requester;
 
 /// Has a request answered by the leader, or by this server if it is one that agents relay. It cannot be repeated, so it is sent only once.
 pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
+    let is_http1 = request.version() < Version::HTTP_2;
+    let mut response = admit_and_answer(app, route, request, requester).await;
+    // The answer can end before the request's body does, and then HTTP/1 has to close the connection. A client that is not told so
+    // may send its next request on it.
+    if is_http1 {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
     let operation = route.operation;
     let admitted = requester.claim_place(request.extensions()).and_then(|()| {
         app.admission.check(operation.kind, requester)?;

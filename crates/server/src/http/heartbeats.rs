@@ -55,7 +55,7 @@ pub(crate) async fn alive(
     confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
 }
 
-/// Does the same for each line of the body, and answers each with a line.
+/// Does the same for each line of the body, and answers each with a line. It ends the node's earlier stream.
 ///
 /// The answer simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
 /// errors and the limits of all others.
@@ -65,9 +65,10 @@ pub(crate) async fn stream(
     sender: Sender,
     body: Body,
 ) -> Result<Response, Failure> {
-    let mut ends = app.ends.clone();
+    let (node, mut ends) = (name(&node)?, app.ends.clone());
+    let place = app.open_streams.take(node.clone());
     let mut heartbeats = StreamedHeartbeats {
-        node: name(&node)?,
+        node,
         app,
         sender,
         body: RequestLines::new(body),
@@ -76,7 +77,13 @@ pub(crate) async fn stream(
     };
     let Some(first) = heartbeats.answer_next().await? else { return Ok(().into_response()) };
     let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.answer_next().await.ok()??, heartbeats)));
-    let answers = iter([first]).chain(rest).take_until(async move { drop(ends.wait_for(|ends| *ends).await) });
+    let end = async move {
+        tokio::select! {
+            _ = ends.wait_for(|ends| *ends) => {}
+            () = place.lost() => {}
+        }
+    };
+    let answers = iter([first]).chain(rest.take_until(end));
     Ok(Body::from_stream(answers.map(Ok::<_, Infallible>)).into_response())
 }
 

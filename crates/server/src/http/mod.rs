@@ -51,6 +51,7 @@ mod mesh;
 mod metrics;
 mod names;
 mod nodes;
+mod open_streams;
 mod packages;
 mod parse_memory;
 mod peers;

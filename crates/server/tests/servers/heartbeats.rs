@@ -61,6 +61,21 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
 }
 
 #[test]
+fn a_new_stream_of_a_node_ends_the_one_before() {
+    let group = Group::start(1);
+    let (client, node) = (group.client(), Name::new("n1").unwrap());
+    group.block_on(async {
+        client.apply(&request(0)).await.unwrap();
+        let (_, mut old) = streaming(&client, &node, &heartbeat()).await;
+        let (alive, mut new) = streaming(&client, &node, &heartbeat()).await;
+        for stream in [&mut old, &mut new] {
+            assert!(!stream.send(&client, &node, &alive).await.unwrap().unknown, "no heartbeat is lost");
+        }
+        assert_eq!((old.is_open(), new.is_open()), (false, true));
+    });
+}
+
+#[test]
 fn endpoints_come_in_a_request_of_their_own() {
     let group = Group::start(1);
     let (client, node) = (group.client(), Name::new("n1").unwrap());
@@ -85,7 +100,9 @@ fn a_stream_ends_at_the_first_line_that_is_no_heartbeat() {
     let send = |body: String| {
         group.block_on(send_with(format!("{}/v1/nodes/n1/alive/stream", group.url(0)), "POST", &body, &[]))
     };
-    assert_eq!(send(format!("{good}\n").repeat(3)).text.lines().count(), 3);
+    let answered = send(format!("{good}\n").repeat(3));
+    assert_eq!(answered.text.lines().count(), 3);
+    assert_eq!(answered.head["connection"], "close", "no other request may follow a stream");
     let began = Instant::now();
     assert_eq!(send(format!("{good}\n{}", "\n".repeat(30))).text.lines().count(), 31);
     assert!(began.elapsed() >= Duration::from_millis(300), "a flood is answered at the server's pace");
