@@ -17,12 +17,14 @@ pub fn killed_singly(groups: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Returns how many processes the kernel has killed in the groups for want of memory. The counter has the same name in both versions.
 pub fn memory_kills(groups: &[PathBuf]) -> u64 {
-    let counters = groups.iter().flat_map(|group| [group.join("memory.events"), group.join("memory.oom_control")]);
     let count = |path: PathBuf| {
         let text = fs::read_to_string(path).ok()?;
         text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
     };
-    counters.filter_map(count).sum()
+    // Version 1 comes first, because every agent there reads the counters of all its replicas again and again.
+    let of_group =
+        |group: &PathBuf| ["memory.oom_control", "memory.events"].iter().find_map(|file| count(group.join(file)));
+    groups.iter().filter_map(of_group).sum()
 }
 
 /// Returns the name and the id of the process that the kernel has killed last in one of the groups, if its log can be read.
