@@ -99,7 +99,13 @@ fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
     if facts.secrets > 0 && last("backup-key").is_none() {
         details.push("no key was ever written, so the secrets of a backup cannot be opened".to_owned());
     }
-    Finding::new("3.4", TITLE, Outcome::Warn, details, "icefield backup FILE --key-out ELSEWHERE, each day")
+    Finding::new(
+        "3.4",
+        TITLE,
+        Outcome::Warn,
+        details,
+        "icefield backup FILE --key-out ELSEWHERE, each day with new names",
+    )
 }
 
 fn authorities(status: &CaStatus, now: Timestamp) -> Finding {
