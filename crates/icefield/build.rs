@@ -1,6 +1,6 @@
 //! Has the linker put the code of a waiting agent in one place, in optimised builds.
 //!
-//! That code is about 1 MiB of a program of 75 MiB. The kernel maps at least 64 KiB around each instruction that runs, so scattered, it
+//! That code is about 1 MiB of the program's 75 MiB. The kernel maps at least 64 KiB around each instruction that runs, so scattered, it
 //! takes 10 MiB of an agent's resident memory. `agent-code.py` writes the list of its functions.
 
 use std::env;
