@@ -1,7 +1,7 @@
 //! Has the linker put the code of a waiting agent in one place, in optimised builds.
 //!
-//! That code is about 1 MiB of the program's 75 MiB. The kernel maps at least 64 KiB around each instruction that runs, so scattered, it
-//! takes 10 MiB of an agent's resident memory. `agent-code.py` writes the list of its functions.
+//! A waiting agent runs about 1 MiB of the program's 75 MiB of code. The kernel maps at least 64 KiB around each instruction that runs. So
+//! if those functions are scattered, they take 10 MiB of resident memory. `agent-code.py` writes their list.
 
 use std::env;
 

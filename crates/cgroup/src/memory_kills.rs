@@ -21,7 +21,7 @@ pub fn memory_kills(groups: &[PathBuf]) -> u64 {
         let text = fs::read_to_string(path).ok()?;
         text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
     };
-    // Version 1 comes first, because every agent there reads the counters of all its replicas again and again.
+    // The file of version 1 is tried first, because only there does an agent poll the counters of all its replicas.
     let of_group =
         |group: &PathBuf| ["memory.oom_control", "memory.events"].iter().find_map(|file| count(group.join(file)));
     groups.iter().filter_map(of_group).sum()
