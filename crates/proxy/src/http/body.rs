@@ -44,10 +44,6 @@ impl UploadProgress {
         self.bytes.load(Relaxed) > self.limit
     }
 
-    pub(super) const fn keeps_copy(&self) -> bool {
-        self.copy.is_some()
-    }
-
     /// Returns the same body again, if all of it was kept.
     pub(super) fn repeat(&self) -> Option<Upload> {
         let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, lock(bytes)))?;
@@ -128,7 +124,7 @@ fn take_frame(bytes: &mut Bytes) -> Polled {
 /// The body of an answer.
 pub(super) enum Content {
     Fixed(Bytes),
-    Replica { body: Incoming, lease: Lease },
+    Replica(Lease),
     Compressed(Box<Gzip>),
 }
 
@@ -139,7 +135,7 @@ impl Body for Content {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         match self.get_mut() {
             Self::Fixed(bytes) => take_frame(bytes),
-            Self::Replica { body, .. } => Pin::new(body).poll_frame(context).map_err(Into::into),
+            Self::Replica(lease) => Pin::new(lease).poll_frame(context),
             Self::Compressed(gzip) => gzip.poll_frame(context),
         }
     }
@@ -147,7 +143,7 @@ impl Body for Content {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Fixed(bytes) => bytes.is_empty(),
-            Self::Replica { body, .. } => body.is_end_stream(),
+            Self::Replica(lease) => lease.is_end_stream(),
             Self::Compressed(_) => false,
         }
     }
@@ -155,7 +151,7 @@ impl Body for Content {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Fixed(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Replica { body, .. } => body.size_hint(),
+            Self::Replica(lease) => lease.size_hint(),
             Self::Compressed(_) => SizeHint::default(),
         }
     }
@@ -172,7 +168,7 @@ impl Body for Download {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
-        if matches!(self.content, Content::Replica { .. }) && self.exchange.is_revoked() {
+        if matches!(self.content, Content::Replica(_)) && self.exchange.is_revoked() {
             return Poll::Ready(Some(Err("the rules no longer allow the request".into())));
         }
         let polled = Pin::new(&mut self.content).poll_frame(context);

@@ -7,9 +7,11 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper::{Method, Uri};
+use hyper::{Method, Request, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use icefield_spec::ServiceName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
@@ -110,7 +112,12 @@ impl Connection {
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
         let own = Arc::clone(&self);
         // The future of a request is large, and the library would move it around and keep it for idle connections.
-        let service = service_fn(move |request| Box::pin(handle(Arc::clone(&own), Box::new(request))));
+        let service = service_fn(move |mut request| {
+            if !is_http2 {
+                release_read_buffer(&mut request);
+            }
+            Box::pin(handle(Arc::clone(&own), Box::new(request)))
+        });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // In the mesh, one connection carries all calls of a service, some of which never end.
@@ -157,5 +164,20 @@ impl Connection {
                 close(served.as_mut());
             }
         }
+    }
+}
+
+/// Copies the parts of a head that point into the connection's read buffer. The library reads on at once, to notice a client that
+/// leaves, and would allocate a second buffer for as long as the request lasts.
+fn release_read_buffer(request: &mut Request<Incoming>) {
+    for value in request.headers_mut().values_mut() {
+        if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
+            *value = copy;
+        }
+    }
+    if let (None, Some(target)) = (request.uri().authority(), request.uri().path_and_query())
+        && let Ok(copy) = target.as_str().parse()
+    {
+        *request.uri_mut() = copy;
     }
 }

@@ -1,20 +1,23 @@
 //! The connections to one replica.
 
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
-use hyper::{Method, Request, Response, Version};
+use bytes::Bytes;
+use hyper::body::{Body, Incoming, SizeHint};
+use hyper::client::conn::http2;
+use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::body::Upload;
+use super::BoxError;
+use super::body::{Polled, Upload};
+use super::client::{Http1Client, Stream};
 use super::connection::MAX_HEAD;
 use crate::lock;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
-use crate::read_to_end::ReadToEnd;
 use crate::replica::{Load, Replica};
 
 /// The most idle connections to one replica.
@@ -34,7 +37,7 @@ struct Opened<Sender> {
     since: Instant,
 }
 
-type Http1 = Opened<http1::SendRequest<Upload>>;
+type Http1 = Box<Opened<Http1Client>>;
 
 /// The connections to one replica that can take a request.
 #[derive(Default)]
@@ -47,43 +50,61 @@ pub(crate) struct Pool {
     opening: tokio::sync::Mutex<()>,
 }
 
-/// The use of a replica for one request. Dropping it gives the connection back.
+/// The use of a replica for one request, and the body of its answer. Dropping it gives the connection back.
 pub(super) struct Lease {
     pub(super) load: Load,
-    http1: Option<Http1>,
+    source: Source,
     /// The start of the request, until it has an outcome.
     waits_since: Option<Instant>,
     /// True if the request has failed at this replica before. Its other idle connections may be just as stale.
     is_repeated: bool,
-    /// True if the connection may take another request.
-    is_reusable: bool,
+}
+
+/// The source of an answer's body.
+#[derive(Default)]
+enum Source {
+    #[default]
+    None,
+    Http1(Http1),
+    Http2(Incoming),
 }
 
 /// The reason why a replica has not answered.
 pub(super) enum SendError {
-    /// No byte of the request was sent, so it may go elsewhere.
-    NotSent(Box<Request<Upload>>),
+    /// No byte of the request was sent and it still has its body, so it may go elsewhere.
+    NotSent,
     /// No rule of the mesh allows the connection.
     Denied,
     /// The replica may have acted on the request.
     Failed,
 }
 
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+impl From<NotConnected> for SendError {
+    fn from(error: NotConnected) -> Self {
+        match error {
+            NotConnected::Denied => Self::Denied,
+            NotConnected::Unreachable => Self::NotSent,
+        }
+    }
+}
 
 impl Pool {
-    /// Closes the connections that are old, or were idle for long.
+    /// Closes the connections that are old, were idle for long, or were closed by the replica.
     pub(crate) fn sweep(&self, now: Instant) {
-        lock(&self.http1).retain(|(open, used)| !open.sender.is_closed() && now.duration_since(*used) < KEEP);
+        lock(&self.http1).retain_mut(|(open, used)| now.duration_since(*used) < KEEP && open.sender.is_silent());
         lock(&self.http2).retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
     }
 
     fn take_http1(&self, owner: Option<&ServiceName>) -> Option<Http1> {
-        let mut idle = lock(&self.http1);
-        // A connection that was given back is ready only once both bodies have passed completely.
-        let at = idle.iter().rposition(|(open, _)| open.owner.as_ref() == owner && open.sender.is_ready())?;
-        Some(idle.remove(at).0)
+        loop {
+            let mut idle = lock(&self.http1);
+            let at = idle.iter().rposition(|(open, _)| open.owner.as_ref() == owner)?;
+            let (mut open, _) = idle.remove(at);
+            drop(idle);
+            if open.sender.is_silent() {
+                return Some(open);
+            }
+        }
     }
 
     fn share_http2(&self, owner: Option<&ServiceName>) -> Option<http2::SendRequest<Upload>> {
@@ -94,15 +115,16 @@ impl Pool {
 
 impl Lease {
     pub(super) const fn new(load: Load, now: Instant, is_repeated: bool) -> Self {
-        Self { load, http1: None, waits_since: Some(now), is_repeated, is_reusable: true }
+        Self { load, source: Source::None, waits_since: Some(now), is_repeated }
     }
 
     /// Sends a request in the protocol of its version, and returns the head of the answer. With a `caller`, it goes through the mesh.
+    /// The request loses its body, and keeps its head for another attempt.
     pub(super) async fn send(
         &mut self,
-        request: Box<Request<Upload>>,
+        request: &mut Request<Upload>,
         caller: Option<&Identity>,
-    ) -> Result<Response<Incoming>, SendError> {
+    ) -> Result<Response<()>, SendError> {
         let replica = Arc::clone(&self.load.0);
         let result = tokio::select! {
             biased;
@@ -116,41 +138,45 @@ impl Lease {
     async fn send_to(
         &mut self,
         replica: &Replica,
-        request: Box<Request<Upload>>,
+        request: &mut Request<Upload>,
         caller: Option<&Identity>,
-    ) -> Result<Response<Incoming>, SendError> {
+    ) -> Result<Response<()>, SendError> {
         let owner = caller.map(|caller| &caller.name);
-        let not_sent = |error, request| match error {
-            NotConnected::Denied => SendError::Denied,
-            NotConnected::Unreachable => SendError::NotSent(request),
-        };
         // Opening needs much more memory than sending, so its future is not part of each request's.
-        let result = if request.version() == Version::HTTP_2 {
+        if request.version() == Version::HTTP_2 {
             let mut sender = match replica.pool.share_http2(owner) {
                 Some(sender) => sender,
-                None => match Box::pin(open_http2(replica, caller)).await {
-                    Ok(sender) => sender,
-                    Err(error) => return Err(not_sent(error, request)),
-                },
+                None => Box::pin(open_http2(replica, caller)).await?,
             };
-            sender.try_send_request(*request).await
-        } else {
-            // Many programs send a body after all. If it came late, it would be taken for the answer to the next client.
-            self.is_reusable = request.method() != Method::HEAD;
-            let idle = if self.is_repeated { None } else { replica.pool.take_http1(owner) };
-            let connection = match idle {
-                Some(connection) => connection,
-                None => match Box::pin(open_http1(replica, caller)).await {
-                    Ok(sender) => Opened { sender, owner: owner.cloned(), since: Instant::now() },
-                    Err(error) => return Err(not_sent(error, request)),
-                },
-            };
-            self.http1.insert(connection).sender.try_send_request(*request).await
+            let response = sender.try_send_request(take_copy(request)).await.map_err(|mut error| {
+                let Some(unsent) = error.take_message() else { return SendError::Failed };
+                *request.body_mut() = unsent.into_body();
+                SendError::NotSent
+            })?;
+            return Ok(response.map(|body| self.source = Source::Http2(body)));
+        }
+        let idle = if self.is_repeated { None } else { replica.pool.take_http1(owner) };
+        let mut open = match idle {
+            Some(open) => open,
+            None => Box::pin(open_http1(replica, caller)).await?,
         };
-        result.map_err(|mut error: TrySendError<_>| {
-            error.take_message().map_or(SendError::Failed, |request| SendError::NotSent(request.into()))
-        })
+        let response = open.sender.send(request).await.map_err(|_| SendError::Failed)?;
+        self.source = Source::Http1(open);
+        Ok(response)
     }
+
+    /// Returns the connection for another protocol, after an answer that switches to it.
+    pub(super) fn upgraded(&mut self) -> Option<impl Stream + '_> {
+        if let Source::Http1(open) = &mut self.source { Some(open.sender.upgraded()) } else { None }
+    }
+}
+
+/// Returns a request with the body of `request`, and a copy of its head.
+fn take_copy(request: &mut Request<Upload>) -> Request<Upload> {
+    let mut copy = Request::new(std::mem::take(request.body_mut()));
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    copy
 }
 
 async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn Stream>, NotConnected> {
@@ -160,12 +186,9 @@ async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn
     })
 }
 
-async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<http1::SendRequest<Upload>, NotConnected> {
-    let stream = TokioIo::new(ReadToEnd::new(connect(replica, caller).await?));
-    let opened = http1::Builder::new().max_buf_size(MAX_HEAD).handshake(stream).await;
-    let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
-    tokio::spawn(connection.with_upgrades());
-    Ok(sender)
+async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1, NotConnected> {
+    let sender = Http1Client::new(connect(replica, caller).await?);
+    Ok(Box::new(Opened { sender, owner: caller.map(|caller| caller.name.clone()), since: Instant::now() }))
 }
 
 async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<Upload>, NotConnected> {
@@ -188,14 +211,45 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http
     Ok(sender)
 }
 
+impl Body for Lease {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        match &mut self.source {
+            Source::None => Poll::Ready(None),
+            Source::Http1(open) => open.sender.poll_frame(context),
+            Source::Http2(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.source {
+            Source::None => true,
+            Source::Http1(open) => open.sender.is_end_stream(),
+            Source::Http2(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.source {
+            Source::None => SizeHint::with_exact(0),
+            Source::Http1(open) => open.sender.size_hint(),
+            Source::Http2(body) => body.size_hint(),
+        }
+    }
+}
+
 impl Drop for Lease {
     fn drop(&mut self) {
         let (replica, now) = (&self.load.0, Instant::now());
         if let Some(start) = self.waits_since {
             lock(&replica.record).add_abandoned(now - start, now);
         }
-        let is_usable = |open: &Http1| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE;
-        let Some(open) = self.http1.take().filter(|open| self.is_reusable && is_usable(open)) else { return };
+        let Source::Http1(mut open) = std::mem::take(&mut self.source) else { return };
+        if !open.sender.finish() || now.duration_since(open.since) >= MAX_AGE {
+            return;
+        }
         let mut idle = lock(&replica.pool.http1);
         if idle.len() < MAX_IDLE {
             idle.push((open, now));

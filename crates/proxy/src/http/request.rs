@@ -217,7 +217,7 @@ impl Exchange {
         let request = rewrite(rule, *request, websocket.is_some())?;
         let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout: Some(timeout) };
         let response = upstream.forward(&self.connection, request, websocket).await?;
-        if let Content::Replica { lease, .. } = response.body() {
+        if let Content::Replica(lease) = response.body() {
             self.replica = Some(lease.load.0.address);
         }
         Ok(response)

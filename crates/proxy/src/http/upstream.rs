@@ -83,9 +83,6 @@ impl Upstream<'_> {
             headers::mark_websocket(request.headers_mut());
         }
         let mut response = self.exchange(request).await?;
-        if headers::has_unknown_coding(response.headers()) {
-            return Err(Refusal::BadAnswer);
-        }
         let is_granted = response.status().is_informational() && headers::is_websocket(response.headers());
         headers::remove_hop_by_hop(response.headers_mut());
         if response.status().is_informational() {
@@ -127,20 +124,14 @@ impl Upstream<'_> {
         upload: Option<&UploadProgress>,
     ) -> Result<Response<Content>, Refusal> {
         let is_safe = request.method().is_safe() && upload.is_none();
-        let keeps_head = is_safe || self.caller.is_some() && upload.is_none_or(UploadProgress::keeps_copy);
         let mut tried = Vec::new();
         loop {
             let start = Instant::now();
             let load = self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?;
             let is_repeated = tried.contains(&load.0.address);
             let mut lease = Lease::new(load, start, is_repeated);
-            let head = keeps_head.then(|| copy_head(&request));
-            let result = lease.send(request, self.caller).await;
-            let copy = || {
-                let mut copy = head?;
-                *copy.body_mut() = upload.map_or(Some(Upload::Empty), UploadProgress::repeat)?;
-                Some(copy)
-            };
+            let result = lease.send(&mut request, self.caller).await;
+            let copy = || upload.map_or(Some(Upload::Empty), UploadProgress::repeat);
             let (now, replica) = (Instant::now(), &lease.load.0);
             let is_of_proxy =
                 |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE);
@@ -150,13 +141,13 @@ impl Upstream<'_> {
                         true => self.balancer.add_failure(replica, now - start, now),
                         false => lock(&replica.record).add_success(now - start, now),
                     }
-                    return Ok(response.map(|body| Content::Replica { body, lease }));
+                    return Ok(response.map(|()| Content::Replica(lease)));
                 }
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
                     replica.eject(&"the proxy on its node cannot reach it");
                     (copy(), Refusal::Unreachable)
                 }
-                Err(SendError::NotSent(request)) => (Some(request), Refusal::Unreachable),
+                Err(SendError::NotSent) => (Some(std::mem::take(request.body_mut())), Refusal::Unreachable),
                 Err(SendError::Denied) => return Err(Refusal::Denied),
                 Ok(_) | Err(SendError::Failed) => {
                     if upload.and_then(fault_of_client).is_none() {
@@ -166,18 +157,10 @@ impl Upstream<'_> {
                 }
             };
             tried.push(replica.address);
-            request = again.filter(|_| tried.len() < ATTEMPTS).ok_or(refusal)?;
+            *request.body_mut() = again.filter(|_| tried.len() < ATTEMPTS).ok_or(refusal)?;
             deadline::shorten(request.headers_mut(), now - start);
         }
     }
-}
-
-/// Returns a request with the same head, and without a body.
-fn copy_head(request: &Request<Upload>) -> Box<Request<Upload>> {
-    let mut copy = Box::<Request<Upload>>::default();
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
-    copy
 }
 
 /// Returns the refusal for a body that has failed by the client's fault.
@@ -192,18 +175,19 @@ fn open_websocket(
     (client, method, uri): (OnUpgrade, Method, Uri),
     response: &mut Response<Content>,
 ) {
-    let replica = hyper::upgrade::on(&mut *response);
-    let content = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
+    let Content::Replica(mut lease) = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()))
+    else {
+        return;
+    };
     let (proxy, owner) = (Arc::clone(&connection.proxy), (connection.slot.address, Arc::default()));
     proxy.spawn_for(owner, async move {
-        if let Ok((client, replica)) = tokio::try_join!(client, replica) {
-            let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
+        if let Ok(mut client) = client.await.map(TokioIo::new) && let Some(mut replica) = lease.upgraded() {
             tokio::select! {
                 _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
                 () = connection.proxy.table.until(|table| connection.is_revoked(table, (&method, &uri)).then_some(())) => {}
             }
         }
         // Until here it counts as a connection of the client and as load of the replica.
-        drop((connection, content));
+        drop((connection, lease));
     });
 }
