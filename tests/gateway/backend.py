@@ -23,6 +23,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write((head + ("" if self.command == "HEAD" else text)).encode())
 
     def do_GET(self):
+        if self.path == "/unread":
+            return self.answer(200, "")
         body = self.body()
         if self.path == "/garbage":
             self.wfile.write(b"\x00\x01 no HTTP\r\n\r\n")
@@ -33,6 +35,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nforeign")
         elif self.path == "/coded":
             self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n")
+        elif self.path == "/bad-chunk":
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\nno size\r\n")
         elif self.path == "/once":
             # The connection ends at its next request, as if a timeout had just run out.
             time.sleep(0.5)

@@ -76,6 +76,11 @@ fn connections_that_a_replica_has_spoilt_fail_no_other_request_with_curl() {
     assert_eq!(gateway.curl("http://a.test/late-body", &["--head"]).status, 200);
     assert_eq!(gateway.curl("http://a.test/mine", &[]).seen()["path"], "/mine");
     assert_eq!(gateway.curl("http://a.test/coded", &[]).status, 502);
+    let cut = talk(&mut gateway.connect("http"), "GET /bad-chunk HTTP/1.1\r\nHost: a.test\r\n\r\n", "\0");
+    assert!(cut.starts_with("HTTP/1.1 200") && cut.ends_with("\r\n1\r\na\r\n"), "{cut}");
+    let planted = "GET /unread HTTP/1.1\r\nHost: a.test\r\nContent-Length: 23\r\n\r\nGET /evil HTTP/1.1\r\nx: ";
+    assert!(talk(&mut gateway.connect("http"), planted, "\r\n\r\n").starts_with("HTTP/1.1 200"));
+    assert_eq!(gateway.curl("http://a.test/mine", &[]).seen()["path"], "/mine");
 
     // More stale connections than a request has attempts.
     std::thread::scope(|scope| {

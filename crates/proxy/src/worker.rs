@@ -25,6 +25,8 @@ use crate::{ProxyFiles, certificates, handover, http, mesh, stream};
 
 /// The most handshakes of the mesh at once. A stranger can make each take 80 KiB.
 const STRANGERS: u32 = 800;
+/// The most threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a heap.
+const BLOCKING_THREADS: usize = 4;
 
 /// The state that all connections of a worker share.
 pub(crate) struct Proxy {
@@ -89,7 +91,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
-    let runtime = runtime.enable_all().build()?;
+    let runtime = runtime.max_blocking_threads(BLOCKING_THREADS).enable_all().build()?;
     let table = Follower::start(files, runtime.handle().clone())?;
     let https = listeners.iter().find(|listener| listener.name == Gateway::HTTPS);
     let https = https.and_then(|listener| SocketAddr::try_from(rustix::net::getsockname(&listener.socket).ok()?).ok());

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use hyper::Version;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use super::BoxError;
@@ -32,6 +33,8 @@ pub(super) enum Upload {
 pub(super) struct UploadProgress {
     /// The most bytes that are allowed.
     limit: u64,
+    /// The protocol in which the body arrives.
+    version: Version,
     pub(super) bytes: AtomicU64,
     /// True if the client has broken off, or sent something malformed.
     pub(super) has_failed: AtomicBool,
@@ -56,13 +59,13 @@ impl Upload {
     const MAX_COPY: u64 = 16 << 10;
 
     /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short one can be repeated.
-    pub(super) fn new(body: Incoming, limit: u64, keeps_copy: bool) -> Self {
+    pub(super) fn new(body: Incoming, version: Version, limit: u64, keeps_copy: bool) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
         let length = body.size_hint().exact().filter(|length| keeps_copy && *length <= Self::MAX_COPY);
         let copy = length.map(|length| (length, Mutex::default()));
-        Self::Arriving(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
+        Self::Arriving(body, Arc::new(UploadProgress { limit, version, copy, ..UploadProgress::default() }))
     }
 
     /// Returns its state; `None` if nothing is to arrive.
@@ -81,7 +84,7 @@ impl Body for Upload {
             Self::Repeated(bytes) => return take_frame(bytes),
             Self::Arriving(body, progress) => (body, progress),
         };
-        let frame = ready!(Pin::new(body).poll_frame(context));
+        let frame = ready!(poll_incoming(body, progress.version, context));
         match &frame {
             Some(Ok(frame)) => {
                 progress.bytes.fetch_add(length(frame), Relaxed);
@@ -96,7 +99,7 @@ impl Body for Upload {
             return Poll::Ready(Some(Err("the body is too large".into())));
         }
         // Some servers merge trailers into the headers, which would let a client forge those of the gateway.
-        Poll::Ready(frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers)).map(|frame| Ok(frame?)))
+        Poll::Ready(frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -114,6 +117,15 @@ impl Body for Upload {
             Self::Repeated(bytes) => SizeHint::with_exact(bytes.len() as u64),
         }
     }
+}
+
+/// Returns the next frame of a body that arrives in the protocol `version`. The library takes a reset of HTTP/2 with `NO_ERROR` for the
+/// end, which would let a part of a body pass for all of it.
+pub(super) fn poll_incoming(body: &mut Incoming, version: Version, context: &mut Context<'_>) -> Polled {
+    Poll::Ready(match ready!(Pin::new(&mut *body).poll_frame(context)) {
+        None if version == Version::HTTP_2 && !body.is_end_stream() => Some(Err("the stream was reset".into())),
+        frame => frame.map(|frame| Ok(frame?)),
+    })
 }
 
 /// Returns all `bytes` as one frame, and the end after that.
@@ -159,8 +171,16 @@ impl Body for Content {
 
 /// The body of an answer on its way to the client. The exchange ends when it is dropped.
 pub(super) struct Download {
-    pub(super) content: Content,
-    pub(super) exchange: Exchange,
+    content: Content,
+    exchange: Exchange,
+    /// The error of the content, until the next poll.
+    failure: Option<BoxError>,
+}
+
+impl Download {
+    pub(super) const fn new(content: Content, exchange: Exchange) -> Self {
+        Self { content, exchange, failure: None }
+    }
 }
 
 impl Body for Download {
@@ -168,20 +188,32 @@ impl Body for Download {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        if let Some(failure) = self.failure.take() {
+            return Poll::Ready(Some(Err(failure)));
+        }
         if matches!(self.content, Content::Replica(_)) && self.exchange.is_revoked() {
             return Poll::Ready(Some(Err("the rules no longer allow the request".into())));
         }
         let polled = Pin::new(&mut self.content).poll_frame(context);
         self.exchange.set_waiting(polled.is_pending());
         self.exchange.set_unread(polled.is_ready());
-        if let Poll::Ready(Some(Ok(frame))) = &polled {
-            self.exchange.bytes += length(frame);
+        match ready!(polled) {
+            Some(Ok(frame)) => {
+                self.exchange.bytes += length(&frame);
+                Poll::Ready(Some(Ok(frame)))
+            }
+            // At an error, the library drops what it has not sent yet. Clients repeat a request to which they got no byte.
+            Some(Err(failure)) => {
+                self.failure = Some(failure);
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
+            None => Poll::Ready(None),
         }
-        polled
     }
 
     fn is_end_stream(&self) -> bool {
-        self.content.is_end_stream()
+        self.failure.is_none() && self.content.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -191,4 +223,49 @@ impl Body for Download {
 
 fn length(frame: &Frame<Bytes>) -> u64 {
     frame.data_ref().map_or(0, |data| data.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use hyper::{Request, Response};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    /// Sends a request of HTTP/2 with the body `ab`, and then the frame `last`. Returns true if its upload ends without an error.
+    async fn is_complete(last: &[u8]) -> bool {
+        let ((near, mut far), (sender, mut receiver)) =
+            (tokio::io::duplex(1_000), tokio::sync::mpsc::unbounded_channel());
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            sender.send(Upload::new(request.into_body(), Version::HTTP_2, u64::MAX, false)).unwrap();
+            std::future::pending::<Result<Response<String>, BoxError>>()
+        });
+        let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(builder.serve_connection(TokioIo::new(near), service));
+        let [settings, head, data] = [
+            &b"\0\0\0\x04\0\0\0\0\0"[..],
+            b"\0\0\x06\x01\x04\0\0\0\x01\x83\x86\x84\x01\x01a",
+            b"\0\0\x02\0\0\0\0\0\x01ab",
+        ];
+        far.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", settings, head, data].concat()).await.unwrap();
+        let mut upload = receiver.recv().await.unwrap();
+        let mut next = async || poll_fn(|context| Pin::new(&mut upload).poll_frame(context)).await;
+        assert_eq!(next().await.unwrap().unwrap().into_data().unwrap(), "ab");
+        far.write_all(last).await.unwrap();
+        loop {
+            match next().await {
+                Some(Ok(_)) => {}
+                end => return end.is_none(),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_is_reset_without_an_error_is_not_complete() {
+        let (end_stream, reset) = (b"\0\0\0\0\x01\0\0\0\x01", b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\0");
+        assert_eq!([is_complete(end_stream).await, is_complete(reset).await], [true, false]);
+    }
 }

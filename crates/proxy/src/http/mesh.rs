@@ -73,6 +73,6 @@ fn rewrite(request: Request<Incoming>, keeps_copy: bool) -> Result<Box<Request<U
     if let Some(authority) = head.uri.authority() {
         headers::set(&mut head.headers, HOST, authority.as_str());
     }
-    let is_http2 = head.version == Version::HTTP_2;
-    upstream::request_for(head, Uri::from(target), Upload::new(body, u64::MAX, keeps_copy), is_http2)
+    let (is_http2, body) = (head.version == Version::HTTP_2, Upload::new(body, head.version, u64::MAX, keeps_copy));
+    upstream::request_for(head, Uri::from(target), body, is_http2)
 }

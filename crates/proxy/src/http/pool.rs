@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
 
 use super::BoxError;
-use super::body::{Polled, Upload};
+use super::body::{Polled, Upload, poll_incoming};
 use super::client::{Http1Client, Stream};
 use super::connection::MAX_HEAD;
 use crate::lock;
@@ -219,7 +219,7 @@ impl Body for Lease {
         match &mut self.source {
             Source::None => Poll::Ready(None),
             Source::Http1(open) => open.sender.poll_frame(context),
-            Source::Http2(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
+            Source::Http2(body) => poll_incoming(body, Version::HTTP_2, context),
         }
     }
 

@@ -64,7 +64,7 @@ pub(super) async fn handle(
     if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response.map(|content| Download { content, exchange }))
+    Ok(response.map(|content| Download::new(content, exchange)))
 }
 
 /// Makes the length and the body of an answer agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
@@ -251,7 +251,7 @@ fn rewrite(rule: &Rule, request: Request<Incoming>, is_websocket: bool) -> Resul
     let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     let is_grpc =
         head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
-    let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
+    let body = Upload::new(body, head.version, route.max_body.map_or(u64::MAX, Bytes::get), false);
     upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))
 }
 

@@ -66,8 +66,12 @@ impl AnswerHead {
         // Many programs answer HEAD with a body after all. If it came late, it would be taken for the answer to the next client.
         let is_last = method == Method::HEAD || status.is_informational();
         let mut keeps_alive = is_http11 && !is_last && !has_token(&headers, &CONNECTION, "close");
-        let framing = if is_last || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
-            Framing::Length(0)
+        let framing = if status.is_informational() || status == StatusCode::NO_CONTENT {
+            Framing::END
+        } else if method == Method::HEAD || status == StatusCode::NOT_MODIFIED {
+            // The client gets this length.
+            content_length(&headers)?;
+            Framing::END
         } else if headers.contains_key(TRANSFER_ENCODING) {
             // With any other coding, the proxy would remove its name without decoding it.
             let mut codings = tokens(&headers, &TRANSFER_ENCODING);

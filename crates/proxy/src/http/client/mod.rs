@@ -79,6 +79,7 @@ impl Http1Client {
     {
         // This holds if the future is dropped.
         self.keeps_alive = false;
+        let has_body = !request.body().is_end_stream();
         let mut outgoing = Some(Outgoing::new(request));
         let head = poll_fn(|context| self.poll_head(&mut outgoing, request.method(), context)).await?;
         match outgoing {
@@ -86,7 +87,9 @@ impl Http1Client {
             Some(rest) => self.send_in_background(rest),
             None => {}
         }
-        (self.framing, self.keeps_alive) = (head.framing, head.keeps_alive && matches!(self.upload, UploadState::Sent));
+        let is_read = !has_body || expects_body(request.method()) && head.response.status().is_success();
+        self.keeps_alive = head.keeps_alive && is_read && matches!(self.upload, UploadState::Sent);
+        self.framing = head.framing;
         Ok(head.response)
     }
 
@@ -203,6 +206,12 @@ impl Drop for Http1Client {
         // Without the closing message of TLS, the proxy at the other end of a tunnel would reset its connection to the replica.
         let _ = poll_once(self.stream.shutdown());
     }
+}
+
+/// True for the methods whose body a program reads if it succeeds. Some leave any other body unread, and take it for the start of the
+/// next request, which is another client's.
+fn expects_body(method: &Method) -> bool {
+    matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }
 
 /// Takes one step of `future` without waiting. A task that has used up its turn would otherwise get `Pending` from any socket.

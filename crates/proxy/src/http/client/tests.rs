@@ -189,8 +189,9 @@ fn answers_without_a_certain_end_are_refused() {
         "0\r\n\n",
         "10000000000000000\r\n\r\n",
     ];
+    let unchanged = "HTTP/1.1 304 -\r\nContent-Length: 1, 2\r\n\r\n".into();
     let old = format!("{}0\r\n\r\n", CHUNKED.replace("1.1", "1.0"));
-    for text in heads.into_iter().chain(bodies.map(|body| format!("{CHUNKED}{body}"))).chain([old]) {
+    for text in heads.into_iter().chain(bodies.map(|body| format!("{CHUNKED}{body}"))).chain([old, unchanged]) {
         assert_eq!(run(read(text.as_bytes(), READ)), None, "{text}");
     }
 }
@@ -229,6 +230,20 @@ fn only_a_connection_without_doubt_takes_another_request() {
         let ((mut client, far), mut request) = (connected(READ), without_body(method));
         let (head, _far) = run(async { tokio::join!(client.send(&mut request), answer(far, text)) });
         assert_eq!((head.is_ok(), client.finish()), (true, is_reusable), "{text}");
+    }
+}
+
+#[test]
+fn a_connection_ends_after_a_body_that_the_replica_may_have_left_unread() {
+    for (method, status, is_reusable) in
+        [("PUT", 200, true), ("GET", 200, false), ("DELETE", 200, false), ("POST", 404, false)]
+    {
+        let ((mut client, far), (mut request, sender)) = (connected(READ), post(Some(5)));
+        *request.method_mut() = method.parse().unwrap();
+        sender.send(Some("GET /".into())).unwrap();
+        let replica = answer(far, format!("HTTP/1.1 {status} -\r\nContent-Length: 0\r\n\r\n"));
+        let (head, _far) = run(async { tokio::join!(client.send(&mut request), replica) });
+        assert_eq!((head.is_ok(), client.finish()), (true, is_reusable), "{method} {status}");
     }
 }
 
