@@ -1,3 +1,4 @@
+use std::io::Write as _;
 use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;
@@ -101,6 +102,11 @@ fn limits(gateway: &Entrance) {
     assert_eq!(status("http://a.test/api/", &["-d", &large[1..]]), 200);
     assert_eq!(status("http://a.test/api/", &["-d", &large]), 413);
     assert_eq!(status("http://a.test/api/", &["-d", &large, "-H", "Transfer-Encoding: chunked"]), 413);
+    // Many clients read only after they have sent everything, which is more than the sockets hold.
+    let (mut blind, body) = (gateway.connect("http"), "x".repeat(8 << 20));
+    let upload = format!("POST /api/ HTTP/1.1\r\nHost: a.test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    blind.write_all(upload.as_bytes()).unwrap();
+    assert!(talk(&mut blind, "", "\r\n").starts_with("HTTP/1.1 413"));
     assert_eq!(status("http://a.test/api/slow", &[]), 504);
     assert_eq!([0; 4].map(|_| status("http://rate.test/", &[])), [200, 200, 200, 429]);
     assert_eq!(status("http://rate.test/", &["--interface", "127.9.9.9"]), 200);

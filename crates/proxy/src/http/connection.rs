@@ -3,11 +3,11 @@
 use std::net::SocketAddrV4;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::header::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::cork::Corked;
+use super::linger::Lingering;
 use super::request::handle;
 use crate::certificates::ACME_PROTOCOL;
 use crate::limits::Slot;
@@ -64,6 +65,8 @@ pub(super) struct Connection {
     pub(super) progress: AtomicU32,
     /// The number of requests that were cancelled, less those that were answered since.
     pub(super) cancelled: AtomicU32,
+    /// True if the last request of HTTP/1.1 has a body.
+    has_upload: AtomicBool,
 }
 
 /// Serves a connection without TLS: HTTP/1.1, or HTTP/2 if the client begins with its preface, as those of gRPC do.
@@ -95,8 +98,8 @@ pub(crate) async fn serve_tls(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot) 
 
 impl Connection {
     fn new(proxy: Arc<Proxy>, slot: Slot, role: Role, is_secure: bool) -> Arc<Self> {
-        let (waiting, progress, cancelled) = Default::default();
-        Arc::new(Self { proxy, slot, role, is_secure, waiting, progress, cancelled })
+        let (waiting, progress, cancelled, has_upload) = Default::default();
+        Arc::new(Self { proxy, slot, role, is_secure, waiting, progress, cancelled, has_upload })
     }
 
     /// True if the rules of the mesh have allowed a request, and no longer do.
@@ -112,9 +115,10 @@ impl Connection {
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
         let own = Arc::clone(&self);
         // The future of a request is large, and the library would move it around and keep it for idle connections.
-        let service = service_fn(move |mut request| {
+        let service = service_fn(move |mut request: Request<Incoming>| {
             if !is_http2 {
                 release_read_buffer(&mut request);
+                own.has_upload.store(!request.body().is_end_stream(), Relaxed);
             }
             Box::pin(handle(Arc::clone(&own), Box::new(request)))
         });
@@ -133,6 +137,8 @@ impl Connection {
         } else {
             let mut builder = http1::Builder::new();
             builder.max_buf_size(MAX_HEAD).header_read_timeout(None);
+            let own = Arc::clone(&self);
+            let stream = Lingering::new(stream, move || own.has_upload.load(Relaxed));
             let served = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
             self.watch(served, false, http1::UpgradeableConnection::graceful_shutdown).await;
         }

@@ -14,6 +14,7 @@ mod connection;
 mod cork;
 mod deadline;
 mod headers;
+mod linger;
 mod mesh;
 mod pool;
 mod refusal;
