@@ -1,6 +1,7 @@
 //! One route to the service through each proxy. All add the same headers and write no access log.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,25 +36,19 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
     let mut stand = Stand::new(common)?;
     let peers = start(&mut stand)?;
     let loads = [
-        ("HTTP/1.1", "--h1 -c 64", false),
-        ("HTTP/1.1 with TLS", "--h1 -c 64", true),
-        ("HTTP/2 with TLS", "-c 16 -m 8", true),
+        ("HTTP/1.1", "--h1", 64, false),
+        ("HTTP/1.1 with TLS", "--h1", 64, true),
+        ("HTTP/2 with TLS", "-m 8", 16, true),
     ];
     let mut all = Vec::new();
-    for (load, options, is_secure) in loads {
-        let run = |port, more: &str| {
-            h2load(&stand, &format!("{options} {more} -D {} {}", each.as_secs(), url(port, is_secure)))
-        };
-        let full = in_turns(&peers, rounds, |(_, pid, port)| per_core(*pid, || run(*port, "")))?;
-        let slowest = full.values().map(|[requests, _]| *requests).fold(f64::INFINITY, f64::min);
-        let (rate, clients) =
-            ((0.8 * slowest / each.as_secs_f64()).round(), if options.contains("--h1") { 64.0 } else { 16.0 });
-        let paced = in_turns(&peers, rounds, |(_, _, port)| {
-            let log = stand.write("times", "")?;
-            run(*port, &format!("--rps {} --log-file {log}", rate / clients))?;
-            let text = std::fs::read_to_string(log)?;
-            Ok([quantile(text.lines().filter_map(|line| line.rsplit('\t').next()?.parse().ok()), 0.99) / 1e3])
+    for (load, protocol, clients, is_secure) in loads {
+        let options = |port| format!("{protocol} -D {} {}", each.as_secs(), url(port, is_secure));
+        let full = in_turns(&peers, rounds, |(_, pid, port)| {
+            per_core(*pid, || h2load(&stand, &format!("-c {clients} {}", options(*port))))
         })?;
+        let slowest = full.values().map(|[requests, _]| *requests).fold(f64::INFINITY, f64::min);
+        let rate = (0.8 * slowest / each.as_secs_f64()).round();
+        let paced = in_turns(&peers, rounds, |(_, _, port)| Ok([p99_ms(&stand, &options(*port), clients, rate)?]))?;
         let p99_ms: BTreeMap<_, _> = paced.into_iter().map(|(name, [p99])| (name, p99)).collect();
         let comparison = Comparison::new(load, full);
         let is_quick = meets_goal(["envoy", "haproxy"].map(|peer| p99_ms[peer] / p99_ms["icefield"]));
@@ -65,6 +60,26 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         in_turns(&peers, rounds, |(_, pid, port)| per_core(*pid, || handshakes(*port)))?,
     ));
     Ok(all)
+}
+
+/// Returns the p99 in milliseconds while `clients` send `rate` requests a second together, after a second of warming up.
+///
+/// The clients of one h2load send in bursts, whose size depends on how quickly the proxy has finished their handshakes. Those of separate
+/// processes have phases of their own, so all proxies get the same kind of load.
+fn p99_ms(stand: &Stand, options: &str, clients: u32, rate: f64) -> Result<f64, Failure> {
+    const PROCESSES: u32 = 16;
+    let pace = format!("-c {} --rps {} --warm-up-time 1", clients / PROCESSES, rate / f64::from(clients));
+    let times = |process: u32| -> Result<String, Failure> {
+        let log = stand.write(&format!("times-{process}"), "")?;
+        h2load(stand, &format!("{pace} --log-file {log} {options}"))?;
+        Ok(std::fs::read_to_string(log)?)
+    };
+    let logs: io::Result<String> = std::thread::scope(|scope| {
+        let start = |process| scope.spawn(move || times(process).map_err(|error| io::Error::other(error.to_string())));
+        let running = Vec::from_iter((0..PROCESSES).map(start));
+        running.into_iter().map(|one| one.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    });
+    Ok(quantile(logs?.lines().filter_map(|line| line.rsplit('\t').next()?.parse().ok()), 0.99) / 1e3)
 }
 
 impl Comparison {
