@@ -36,7 +36,7 @@ fn requests_go_where_their_routes_lead_with_curl() {
     });
     protocols(&gateway);
     answers_of_its_own(&gateway);
-    limits(&gateway);
+    limits(&environment, &gateway);
     logins(&environment, &gateway);
     streams(&gateway);
     wait_for("the access log", || {
@@ -96,7 +96,7 @@ fn answers_of_its_own(gateway: &Entrance) {
     assert!(head.head.contains("content-length: 11") && head.body == "0", "{head:?}");
 }
 
-fn limits(gateway: &Entrance) {
+fn limits(environment: &TestEnvironment, gateway: &Entrance) {
     let status = |url: &str, options: &[&str]| gateway.curl(url, options).status;
     let large = "x".repeat(1_025);
     assert_eq!(status("http://a.test/api/", &["-d", &large[1..]]), 200);
@@ -107,6 +107,8 @@ fn limits(gateway: &Entrance) {
     let upload = format!("POST /api/ HTTP/1.1\r\nHost: a.test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     blind.write_all(upload.as_bytes()).unwrap();
     assert!(talk(&mut blind, "", "\r\n").starts_with("HTTP/1.1 413"));
+    let file = environment.write("upload", &body);
+    assert_eq!(status("https://a.test/api/", &["-k", "--http2", "-T", file.to_str().unwrap()]), 413);
     assert_eq!(status("http://a.test/api/slow", &[]), 504);
     assert_eq!([0; 4].map(|_| status("http://rate.test/", &[])), [200, 200, 200, 429]);
     assert_eq!(status("http://rate.test/", &["--interface", "127.9.9.9"]), 200);

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
 
 use super::body::{Content, Upload};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
+use super::inflow::Inflow;
 use super::refusal::Refusal;
 use super::upstream::{self, Upstream};
 use crate::table::Auth;
@@ -43,7 +43,7 @@ impl Users {
 /// Checks a request, and adds the client's identity to its headers. Returns the answer of a service that refuses it.
 pub(super) async fn check(
     auth: &Auth,
-    request: &mut Request<Incoming>,
+    request: &mut Request<Inflow>,
     timeout: Duration,
 ) -> Result<Option<Response<Content>>, Refusal> {
     match auth {

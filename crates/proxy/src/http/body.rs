@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use hyper::Version;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 
 use super::BoxError;
 use super::compress::Gzip;
+use super::inflow::Inflow;
 use super::pool::Lease;
 use super::request::Exchange;
 use crate::lock;
@@ -23,7 +23,7 @@ pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 pub(super) enum Upload {
     #[default]
     Empty,
-    Arriving(Incoming, Arc<UploadProgress>),
+    Arriving(Inflow, Arc<UploadProgress>),
     /// The rest of a body that is sent again.
     Repeated(Bytes),
 }
@@ -33,8 +33,6 @@ pub(super) enum Upload {
 pub(super) struct UploadProgress {
     /// The most bytes that are allowed.
     limit: u64,
-    /// The protocol in which the body arrives.
-    version: Version,
     pub(super) bytes: AtomicU64,
     /// True if the client has broken off, or sent something malformed.
     pub(super) has_failed: AtomicBool,
@@ -59,13 +57,13 @@ impl Upload {
     const MAX_COPY: u64 = 16 << 10;
 
     /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short one can be repeated.
-    pub(super) fn new(body: Incoming, version: Version, limit: u64, keeps_copy: bool) -> Self {
+    pub(super) fn new(body: Inflow, limit: u64, keeps_copy: bool) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
         let length = body.size_hint().exact().filter(|length| keeps_copy && *length <= Self::MAX_COPY);
         let copy = length.map(|length| (length, Mutex::default()));
-        Self::Arriving(body, Arc::new(UploadProgress { limit, version, copy, ..UploadProgress::default() }))
+        Self::Arriving(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
     }
 
     /// Returns its state; `None` if nothing is to arrive.
@@ -84,7 +82,7 @@ impl Body for Upload {
             Self::Repeated(bytes) => return take_frame(bytes),
             Self::Arriving(body, progress) => (body, progress),
         };
-        let frame = ready!(poll_incoming(body, progress.version, context));
+        let frame = ready!(Pin::new(body).poll_frame(context));
         match &frame {
             Some(Ok(frame)) => {
                 progress.bytes.fetch_add(length(frame), Relaxed);
@@ -117,15 +115,6 @@ impl Body for Upload {
             Self::Repeated(bytes) => SizeHint::with_exact(bytes.len() as u64),
         }
     }
-}
-
-/// Returns the next frame of a body that arrives in the protocol `version`. The library takes a reset of HTTP/2 with `NO_ERROR` for the
-/// end, which would let a part of a body pass for all of it.
-pub(super) fn poll_incoming(body: &mut Incoming, version: Version, context: &mut Context<'_>) -> Polled {
-    Poll::Ready(match ready!(Pin::new(&mut *body).poll_frame(context)) {
-        None if version == Version::HTTP_2 && !body.is_end_stream() => Some(Err("the stream was reset".into())),
-        frame => frame.map(|frame| Ok(frame?)),
-    })
 }
 
 /// Returns all `bytes` as one frame, and the end after that.
@@ -223,49 +212,4 @@ impl Body for Download {
 
 fn length(frame: &Frame<Bytes>) -> u64 {
     frame.data_ref().map_or(0, |data| data.len() as u64)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-
-    use hyper::{Request, Response};
-    use hyper_util::rt::{TokioExecutor, TokioIo};
-    use tokio::io::AsyncWriteExt as _;
-
-    use super::*;
-
-    /// Sends a request of HTTP/2 with the body `ab`, and then the frame `last`. Returns true if its upload ends without an error.
-    async fn is_complete(last: &[u8]) -> bool {
-        let ((near, mut far), (sender, mut receiver)) =
-            (tokio::io::duplex(1_000), tokio::sync::mpsc::unbounded_channel());
-        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            sender.send(Upload::new(request.into_body(), Version::HTTP_2, u64::MAX, false)).unwrap();
-            std::future::pending::<Result<Response<String>, BoxError>>()
-        });
-        let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        tokio::spawn(builder.serve_connection(TokioIo::new(near), service));
-        let [settings, head, data] = [
-            &b"\0\0\0\x04\0\0\0\0\0"[..],
-            b"\0\0\x06\x01\x04\0\0\0\x01\x83\x86\x84\x01\x01a",
-            b"\0\0\x02\0\0\0\0\0\x01ab",
-        ];
-        far.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", settings, head, data].concat()).await.unwrap();
-        let mut upload = receiver.recv().await.unwrap();
-        let mut next = async || poll_fn(|context| Pin::new(&mut upload).poll_frame(context)).await;
-        assert_eq!(next().await.unwrap().unwrap().into_data().unwrap(), "ab");
-        far.write_all(last).await.unwrap();
-        loop {
-            match next().await {
-                Some(Ok(_)) => {}
-                end => return end.is_none(),
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn an_upload_that_is_reset_without_an_error_is_not_complete() {
-        let (end_stream, reset) = (b"\0\0\0\0\x01\0\0\0\x01", b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\0");
-        assert_eq!([is_complete(end_stream).await, is_complete(reset).await], [true, false]);
-    }
 }

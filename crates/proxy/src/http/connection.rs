@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::cork::Corked;
+use super::inflow::Inflow;
 use super::linger::Lingering;
 use super::request::handle;
 use crate::certificates::ACME_PROTOCOL;
@@ -120,7 +121,12 @@ impl Connection {
                 release_read_buffer(&mut request);
                 own.has_upload.store(!request.body().is_end_stream(), Relaxed);
             }
-            Box::pin(handle(Arc::clone(&own), Box::new(request)))
+            let version = request.version();
+            let mut request = Box::new(request.map(|body| Inflow::new(body, version)));
+            if matches!(own.role, Role::Gateway) {
+                request.body_mut().linger();
+            }
+            Box::pin(handle(Arc::clone(&own), request))
         });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 /// The longest time in which the rest of an upload is dropped.
-const LINGER: Duration = Duration::from_secs(5);
+pub(super) const LINGER: Duration = Duration::from_secs(5);
 
 /// A stream whose shutdown can wait for that of the client, and drops what it still sends.
 pub(super) struct Lingering<S, F> {

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Method, Request, Response, Uri, Version};
 
 use super::body::{Content, Upload};
 use super::connection::{Connection, Role};
+use super::inflow::Inflow;
 use super::refusal::Refusal;
 use super::upstream::{self, FAILURE, Upstream};
 use super::{headers, target};
@@ -18,7 +18,7 @@ use crate::table::Table;
 pub(super) async fn answer(
     connection: &Arc<Connection>,
     mut table: Arc<Table>,
-    mut request: Box<Request<Incoming>>,
+    mut request: Box<Request<Inflow>>,
 ) -> Result<Response<Content>, Refusal> {
     if let Role::Outbound { target, .. } = connection.role
         && table.mesh.replicas_at(target).is_none()
@@ -65,7 +65,7 @@ pub(super) async fn answer(
 }
 
 /// Makes the request for the next hop. With `keeps_copy`, a short body can be sent again.
-fn rewrite(request: Request<Incoming>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Refusal> {
+fn rewrite(request: Request<Inflow>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Refusal> {
     let (mut head, body) = request.into_parts();
     let target =
         head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned().ok_or(Refusal::Malformed)?;
@@ -73,6 +73,6 @@ fn rewrite(request: Request<Incoming>, keeps_copy: bool) -> Result<Box<Request<U
     if let Some(authority) = head.uri.authority() {
         headers::set(&mut head.headers, HOST, authority.as_str());
     }
-    let (is_http2, body) = (head.version == Version::HTTP_2, Upload::new(body, head.version, u64::MAX, keeps_copy));
-    upstream::request_for(head, Uri::from(target), body, is_http2)
+    let is_http2 = head.version == Version::HTTP_2;
+    upstream::request_for(head, Uri::from(target), Upload::new(body, u64::MAX, keeps_copy), is_http2)
 }

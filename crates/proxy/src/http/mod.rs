@@ -14,6 +14,7 @@ mod connection;
 mod cork;
 mod deadline;
 mod headers;
+mod inflow;
 mod linger;
 mod mesh;
 mod pool;

@@ -6,16 +6,17 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use hyper::body::{Body, Incoming, SizeHint};
+use hyper::body::{Body, SizeHint};
 use hyper::client::conn::http2;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
 
 use super::BoxError;
-use super::body::{Polled, Upload, poll_incoming};
+use super::body::{Polled, Upload};
 use super::client::{Http1Client, Stream};
 use super::connection::MAX_HEAD;
+use super::inflow::Inflow;
 use crate::lock;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
@@ -66,7 +67,7 @@ enum Source {
     #[default]
     None,
     Http1(Http1),
-    Http2(Incoming),
+    Http2(Inflow),
 }
 
 /// The reason why a replica has not answered.
@@ -153,7 +154,7 @@ impl Lease {
                 *request.body_mut() = unsent.into_body();
                 SendError::NotSent
             })?;
-            return Ok(response.map(|body| self.source = Source::Http2(body)));
+            return Ok(response.map(|body| self.source = Source::Http2(Inflow::new(body, Version::HTTP_2))));
         }
         let idle = if self.is_repeated { None } else { replica.pool.take_http1(owner) };
         let mut open = match idle {
@@ -219,7 +220,7 @@ impl Body for Lease {
         match &mut self.source {
             Source::None => Poll::Ready(None),
             Source::Http1(open) => open.sender.poll_frame(context),
-            Source::Http2(body) => poll_incoming(body, Version::HTTP_2, context),
+            Source::Http2(body) => Pin::new(body).poll_frame(context),
         }
     }
 

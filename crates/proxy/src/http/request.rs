@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
@@ -15,6 +15,7 @@ use icefield_spec::{Bytes, Route, RouteAction};
 use super::body::{Content, Download, Upload};
 use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
+use super::inflow::Inflow;
 use super::refusal::{Refusal, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
@@ -48,7 +49,7 @@ pub(super) struct Exchange {
 /// Answers a request.
 pub(super) async fn handle(
     connection: Arc<Connection>,
-    request: Box<Request<Incoming>>,
+    request: Box<Request<Inflow>>,
 ) -> Result<Response<Download>, Infallible> {
     let (table, version, is_head) = (connection.proxy.table(), request.version(), request.method() == Method::HEAD);
     let mut exchange = Exchange::new(connection, &table, &request);
@@ -84,7 +85,7 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
 }
 
 impl Exchange {
-    fn new(connection: Arc<Connection>, table: &Table, request: &Request<Incoming>) -> Self {
+    fn new(connection: Arc<Connection>, table: &Table, request: &Request<Inflow>) -> Self {
         let (method, uri) = (request.method(), request.uri());
         let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
         Self {
@@ -130,11 +131,7 @@ impl Exchange {
         };
     }
 
-    async fn answer(
-        &mut self,
-        table: Arc<Table>,
-        request: Box<Request<Incoming>>,
-    ) -> Result<Response<Content>, Refusal> {
+    async fn answer(&mut self, table: Arc<Table>, request: Box<Request<Inflow>>) -> Result<Response<Content>, Refusal> {
         if request.version() == Version::HTTP_2 {
             // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
@@ -186,7 +183,7 @@ impl Exchange {
     }
 
     /// Applies the rules that need nothing but the head. They come before the login, so that the rate also limits guesses of passwords.
-    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Incoming>) -> Result<(), Refusal> {
+    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Inflow>) -> Result<(), Refusal> {
         if !rule.route.clients.admit(self.client.address) {
             return Err(Refusal::Forbidden);
         }
@@ -200,7 +197,7 @@ impl Exchange {
     }
 
     /// Checks the login, and gets the answer from where the route leads.
-    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Incoming>>) -> Result<Response<Content>, Refusal> {
+    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Refusal> {
         let (route, timeout) = (&rule.route, rule.route.timeout.unwrap_or(Route::TIMEOUT).duration());
         let websocket = upstream::websocket(&mut request);
         let host = self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok());
@@ -238,7 +235,7 @@ fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Ref
 }
 
 /// Makes the request for a replica from that of a client.
-fn rewrite(rule: &Rule, request: Request<Incoming>, is_websocket: bool) -> Result<Box<Request<Upload>>, Refusal> {
+fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<Box<Request<Upload>>, Refusal> {
     let (route, (mut head, body)) = (&rule.route, request.into_parts());
     let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Refusal::Malformed)?;
     if let Some(prefix) = &route.strip {
@@ -251,7 +248,7 @@ fn rewrite(rule: &Rule, request: Request<Incoming>, is_websocket: bool) -> Resul
     let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     let is_grpc =
         head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
-    let body = Upload::new(body, head.version, route.max_body.map_or(u64::MAX, Bytes::get), false);
+    let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
     upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))
 }
 

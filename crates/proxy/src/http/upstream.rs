@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use hyper::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 
 use super::body::{Content, Upload, UploadProgress};
 use super::connection::Connection;
+use super::inflow::Inflow;
 use super::pool::{Lease, SendError};
 use super::refusal::Refusal;
 use super::{deadline, headers};
@@ -36,7 +37,7 @@ pub(super) struct Upstream<'a> {
 }
 
 /// Returns the client's side of a WebSocket, if the request asks for one.
-pub(super) fn websocket(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
+pub(super) fn websocket(request: &mut Request<Inflow>) -> Option<OnUpgrade> {
     (request.version() == Version::HTTP_11 && headers::is_websocket(request.headers()))
         .then(|| hyper::upgrade::on(request))
 }
