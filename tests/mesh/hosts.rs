@@ -156,7 +156,8 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
         start_agent(&mut cluster, &hosts, node, &[]);
     }
     for _ in 0..20 {
-        assert_eq!(calls(&web, &json!({"to": "db"}))[0].0, 200);
+        let (status, text) = calls(&web, &json!({"to": "db"})).remove(0);
+        assert_eq!(status, 200, "{text}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
     check_rules(&web, &other);
