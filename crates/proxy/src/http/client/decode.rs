@@ -69,7 +69,7 @@ impl AnswerHead {
         let framing = if status.is_informational() || status == StatusCode::NO_CONTENT {
             Framing::END
         } else if method == Method::HEAD || status == StatusCode::NOT_MODIFIED {
-            // The client gets this length.
+            // The header is passed on to the client, so it must be valid.
             content_length(&headers)?;
             Framing::END
         } else if headers.contains_key(TRANSFER_ENCODING) {

@@ -1,7 +1,7 @@
 //! A connection to a replica in HTTP/1.1.
 //!
 //! The task of a request writes and reads it, and it has a buffer only while bytes are unread. hyper's client has a task, a channel and
-//! two buffers for each connection; BENCHMARKS.md has their cost. The parser is the same as hyper's, and the tests compare the two.
+//! two buffers for each connection; BENCHMARKS.md has their cost. Both parse heads with `httparse`, and tests compare them.
 //!
 //! A connection takes another request only if both messages have ended as their heads announced, and no other byte has come.
 
@@ -77,7 +77,7 @@ impl Http1Client {
     where
         B: Body<Data = Bytes> + Default + Unpin + Send + 'static,
     {
-        // This holds if the future is dropped.
+        // A request that is cancelled or fails leaves the connection unusable.
         self.keeps_alive = false;
         let has_body = !request.body().is_end_stream();
         let mut outgoing = Some(Outgoing::new(request));
@@ -208,8 +208,8 @@ impl Drop for Http1Client {
     }
 }
 
-/// True for the methods whose body a program reads if it succeeds. Some leave any other body unread, and take it for the start of the
-/// next request, which is another client's.
+/// True for the methods that normally have a body. With other methods, some programs leave a body unread. They then take it for the start
+/// of the next request, which is another client's.
 fn expects_body(method: &Method) -> bool {
     matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }
