@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::{Entrance, declare, talk};
+use super::{Entrance, StopOnDrop, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, kill, service};
 
@@ -37,25 +37,6 @@ fn visit(gateway: &Entrance, stop: &AtomicBool) -> std::io::Result<usize> {
     Ok(count)
 }
 
-/// Sets a flag when it is dropped, so that a failed test ends its visitors.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
-
-/// Returns the process ids of the workers.
-fn workers(gateway: &Entrance) -> Vec<u32> {
-    let parent = format!("PPid:\t{}\n", gateway.replica["pid"]);
-    let all = std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    all.filter(|pid| {
-        std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| status.contains(&parent))
-    })
-    .collect()
-}
-
 #[test]
 fn no_request_fails_while_routes_replicas_and_the_proxy_change_with_curl() {
     let environment = TestEnvironment::new();
@@ -79,14 +60,14 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change_with_curl() {
         apply("says=next");
         wait_for("the new version", || says("next"));
 
-        let before = workers(&gateway);
-        assert!(Command::new("kill").args(["-USR2", &gateway.replica["pid"].to_string()]).status().unwrap().success());
-        wait_for("another worker", || workers(&gateway).len() == 2);
+        let before = gateway.workers();
+        gateway.replace_worker();
+        wait_for("another worker", || gateway.workers().len() == 2);
         // By now the old one has closed all connections but the WebSocket.
         std::thread::sleep(Duration::from_secs(4));
         assert_eq!(talk(&mut websocket, "still here\n", "\n"), "STILL HERE\n");
         drop(websocket);
-        wait_for("the end of the old worker", || !workers(&gateway).contains(&before[0]));
+        wait_for("the end of the old worker", || !gateway.workers().contains(&before[0]));
 
         environment.ok(["dev", "kill-node", "inner"]);
         cluster.until("its replicas run elsewhere", |status| {
@@ -98,13 +79,13 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change_with_curl() {
     });
 
     // The sockets stay open without a worker, so a request waits for the next one.
-    let crashed = workers(&gateway)[0];
+    let crashed = gateway.workers()[0];
     kill(&crashed.into());
-    wait_for("its end", || !workers(&gateway).contains(&crashed));
+    wait_for("its end", || !gateway.workers().contains(&crashed));
     assert!(says("next"));
-    let hung = workers(&gateway)[0];
+    let hung = gateway.workers()[0];
     assert!(Command::new("kill").args(["-STOP", &hung.to_string()]).status().unwrap().success());
-    wait_for("the end of a worker that hangs", || !workers(&gateway).contains(&hung));
+    wait_for("the end of a worker that hangs", || !gateway.workers().contains(&hung));
     assert!(says("next"));
     assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateway.replica["pid"]);
     cluster.stop();

@@ -10,6 +10,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -31,6 +33,15 @@ backend("api")
 "#
     );
     environment.write("icefield.star", &text)
+}
+
+/// Sets a flag when it is dropped, so that a failed test ends its visitors.
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
 }
 
 /// One replica, usually of a gateway.
@@ -66,6 +77,22 @@ impl Entrance {
     /// Returns the address of one of its ports.
     pub(crate) fn at(&self, port: &str) -> String {
         format!("{}:{}", self.address, self.replica["ports"][port])
+    }
+
+    /// Returns the process ids of a proxy's workers.
+    pub(crate) fn workers(&self) -> Vec<u32> {
+        let parent = format!("PPid:\t{}\n", self.replica["pid"]);
+        let all =
+            std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        all.filter(|pid| {
+            std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| status.contains(&parent))
+        })
+        .collect()
+    }
+
+    /// Tells a proxy to replace its worker.
+    pub(crate) fn replace_worker(&self) {
+        assert!(Command::new("kill").args(["-USR2", &self.replica["pid"].to_string()]).status().unwrap().success());
     }
 
     /// Asks for `url`, whose host name leads to this replica.

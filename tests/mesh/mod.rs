@@ -3,12 +3,14 @@
 mod hosts;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill, request};
-use crate::gateway::Entrance;
+use crate::gateway::{Entrance, StopOnDrop};
 
 /// Writes a file in which `web` and `other` on the node `n1` can call `api` and `db` on `n2`, and which has `more`.
 fn declare(environment: &TestEnvironment, more: &str) {
@@ -123,6 +125,33 @@ fn calls_follow_the_rules_and_the_weights_without_root_with_python() {
         });
     }
     assert!(before.iter().all(|(name, before)| pids(name) == *before));
+    cluster.stop();
+}
+
+#[test]
+fn no_new_connection_fails_while_proxies_without_a_firewall_are_replaced_with_python() {
+    let environment = TestEnvironment::new();
+    declare(&environment, RULES);
+    let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
+    let [web, other] = ["web", "other"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    check_rules(&web, &other);
+    let (proxies, stop) = (Entrance::all(&cluster, "mesh"), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                while !stop.load(Relaxed) {
+                    let answers = calls(&web, &json!({"to": "db", "times": 20}));
+                    assert_eq!(answers.iter().find(|(status, _)| *status != 200), None);
+                }
+            });
+        }
+        let _stopper = StopOnDrop(&stop);
+        for proxy in proxies.iter().cycle().take(20) {
+            let before = proxy.workers();
+            proxy.replace_worker();
+            wait_for("the end of the old worker", || proxy.workers().iter().all(|worker| !before.contains(worker)));
+        }
+    });
     cluster.stop();
 }
 

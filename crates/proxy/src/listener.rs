@@ -2,14 +2,14 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::str::FromStr;
 
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 /// The most connections that wait to be accepted, for example while a worker starts.
-const BACKLOG: i32 = 4_096;
+pub(crate) const BACKLOG: u16 = 4_096;
 
 /// A port of a proxy, written like `https=443/tcp`.
 #[derive(Debug, Clone)]
@@ -52,9 +52,12 @@ impl ListeningPort {
         Ok(Listener { name: self.name.clone(), socket })
     }
 
-    /// Listens for TCP at an address that the next worker can listen at, too, before this one has ended.
+    /// Listens for TCP at an address that the next worker can listen at, too, before this one has ended. From then on, that one
+    /// gets all new connections.
     pub(crate) fn shared(address: SocketAddr) -> Result<OwnedFd, Errno> {
-        Self { name: String::new(), number: address.port(), is_udp: false }.socket(address.ip(), true)
+        let socket = Self { name: String::new(), number: address.port(), is_udp: false }.socket(address.ip(), true)?;
+        prefer_second(&socket);
+        Ok(socket)
     }
 
     fn socket(&self, address: IpAddr, is_shared: bool) -> Result<OwnedFd, Errno> {
@@ -72,9 +75,29 @@ impl ListeningPort {
         }
         rustix::net::bind(&socket, &SocketAddr::new(address, self.number))?;
         if !self.is_udp {
-            rustix::net::listen(&socket, BACKLOG)?;
+            rustix::net::listen(&socket, BACKLOG.into())?;
         }
         Ok(socket)
+    }
+}
+
+/// Leads all connections to the second socket that listens at the address of `socket`, for as long as there is one; see
+/// `SO_ATTACH_REUSEPORT_CBPF` in socket(7). The first one can then empty its queue and close without resetting a connection.
+#[expect(unsafe_code, reason = "neither rustix nor socket2 has this option")]
+fn prefer_second(socket: &OwnedFd) {
+    let mut return_one = libc::sock_filter { code: (libc::BPF_RET | libc::BPF_K) as u16, jt: 0, jf: 0, k: 1 };
+    let program = libc::sock_fprog { len: 1, filter: &raw mut return_one };
+    let size = size_of_val(&program) as libc::socklen_t;
+    // A kernel that refuses this still leads each connection to one of the two.
+    // SAFETY: the call reads `size` bytes of `program` and the one instruction that it points to, and keeps no pointer.
+    unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_ATTACH_REUSEPORT_CBPF,
+            (&raw const program).cast(),
+            size,
+        );
     }
 }
 
@@ -86,4 +109,35 @@ pub(crate) fn tune(socket: impl std::os::fd::AsFd) -> Result<(), Errno> {
     sockopt::set_tcp_keepidle(&socket, pause)?;
     sockopt::set_tcp_keepintvl(&socket, pause)?;
     sockopt::set_tcp_user_timeout(&socket, 60_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// Opens twenty connections, and returns how many of them each listener gets.
+    fn shares<const N: usize>(listeners: [&TcpListener; N]) -> [usize; N] {
+        let _open = [0; 20].map(|_| TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap());
+        let (mut shares, start) = ([0; N], std::time::Instant::now());
+        while shares.iter().sum::<usize>() < 20 && start.elapsed().as_secs() < 30 {
+            for (share, listener) in shares.iter_mut().zip(listeners) {
+                *share += usize::from(listener.accept().is_ok());
+            }
+        }
+        shares
+    }
+
+    #[test]
+    fn the_next_worker_gets_all_new_connections_at_a_shared_address() {
+        let listen = |address| TcpListener::from(ListeningPort::shared(address).unwrap());
+        let mut current = listen((Ipv4Addr::LOCALHOST, 0).into());
+        for _ in 0..3 {
+            assert_eq!(shares([&current]), [20]);
+            let next = listen(current.local_addr().unwrap());
+            assert_eq!(shares([&current, &next]), [0, 20]);
+            current = next;
+        }
+    }
 }

@@ -120,15 +120,19 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
 async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut accepting = JoinSet::new();
-    if listeners.iter().any(|listener| listener.name == Mesh::NAME) {
-        accepting.spawn(mesh::follow_table(Arc::clone(proxy)));
+    let is_mesh = listeners.iter().any(|listener| listener.name == Mesh::NAME);
+    let following = is_mesh.then(|| mesh::follow_table(Arc::clone(proxy)));
+    if is_mesh {
         accepting.spawn(mesh::report_traffic());
     }
     for Listener { name, socket } in listeners {
         let proxy = Arc::clone(proxy);
         match sockopt::socket_type(&socket)? {
             SocketType::DGRAM => accepting.spawn(stream::relay_udp(proxy, name, UdpSocket::from_std(socket.into())?)),
-            _ => accepting.spawn(accept(proxy, name.into(), TcpListener::from_std(socket.into())?)),
+            _ => {
+                let listener = TcpListener::from_std(socket.into())?;
+                accepting.spawn(async move { accept(&proxy, &name.into(), &listener).await })
+            }
         };
     }
     handover::signal(io::stdin())?;
@@ -145,6 +149,10 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     }
     proxy.draining.send_replace(true);
     accepting.shutdown().await;
+    if let Some(following) = following {
+        // A task that has panicked has closed its sockets, too.
+        let _ = following.await;
+    }
     while !proxy.strangers.is_empty() || !proxy.connections.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -161,11 +169,11 @@ async fn show_life(proxy: Arc<Proxy>) {
 }
 
 /// Serves the connections at the socket of the port with the name `port`.
-pub(crate) async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListener) {
+pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpListener) {
     loop {
         match listener.accept().await {
             // A socket for both families shows IPv4 addresses as IPv6 ones.
-            Ok((socket, peer)) => drop(spawn_connection(Arc::clone(&proxy), &port, socket, peer.ip().to_canonical())),
+            Ok((socket, peer)) => drop(spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical())),
             // The usual cause is a lack of file descriptors, which ends when connections do.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
@@ -173,7 +181,12 @@ pub(crate) async fn accept(proxy: Arc<Proxy>, port: Arc<str>, listener: TcpListe
 }
 
 /// Starts the task for a connection; `None` if there is no room for it.
-fn spawn_connection(proxy: Arc<Proxy>, port: &Arc<str>, socket: TcpStream, peer: IpAddr) -> Option<JoinHandle<()>> {
+pub(crate) fn spawn_connection(
+    proxy: Arc<Proxy>,
+    port: &Arc<str>,
+    socket: TcpStream,
+    peer: IpAddr,
+) -> Option<JoinHandle<()>> {
     let table = proxy.table();
     if &**port == Mesh::OUTBOUND {
         // All callers have the node's address, so it is the called service that gets a quarter.

@@ -8,6 +8,7 @@ mod caller;
 mod inbound;
 mod outbound;
 mod report;
+mod sockets;
 mod table;
 mod traffic;
 mod tunnel;

@@ -1,19 +1,17 @@
 //! The proxy's answer to its configuration: the sockets that it opens for it, and the file that tells the agent.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddrV4;
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use icefield_spec::{DeniedCall, Mesh, MeshReport, ServiceName};
-use tokio::net::TcpListener;
+use icefield_spec::{DeniedCall, MeshReport, ServiceName};
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinHandle;
 
-use crate::listener::ListeningPort;
+use super::sockets::OwnSockets;
 use crate::lock;
-use crate::worker::{Proxy, accept};
+use crate::worker::Proxy;
 
 /// The time for which the same call is not reported again.
 const QUIET: Duration = Duration::from_secs(600);
@@ -59,26 +57,25 @@ impl Denials {
     }
 }
 
-/// Listens at the addresses of each table, and then writes the report.
-pub(crate) async fn follow_table(proxy: Arc<Proxy>) {
-    let (mut changes, mut tasks) = (proxy.table.changes(), JoinSet::new());
-    let (mut open, mut written) = (BTreeMap::<SocketAddrV4, AbortHandle>::new(), None);
+/// Listens at the addresses of the current table before it returns, because the worker before this one is then told to stop. The task
+/// does so for each later table and writes the report, until the worker drains.
+pub(crate) fn follow_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
+    let mut sockets = OwnSockets::default();
+    sockets.follow(&proxy, &proxy.table().mesh);
+    tokio::spawn(async move {
+        tokio::select! {
+            () = keep_reporting(&proxy, &mut sockets) => {}
+            () = proxy.until_draining() => {}
+        }
+        sockets.until_closed().await;
+    })
+}
+
+async fn keep_reporting(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
+    let (mut changes, mut written) = (proxy.table.changes(), None);
     loop {
         let table = proxy.table();
-        let wanted = table.mesh.listening_addresses();
-        open.extract_if(.., |address, _| !wanted.contains(address)).for_each(|(_, task)| task.abort());
-        while tasks.try_join_next().is_some() {}
-        let mut problem = None;
-        for address in wanted {
-            let listen = || TcpListener::from_std(ListeningPort::shared(address.into())?.into());
-            match (!open.contains_key(&address)).then(listen) {
-                Some(Ok(socket)) => {
-                    drop(open.insert(address, tasks.spawn(accept(Arc::clone(&proxy), Mesh::OUTBOUND.into(), socket))))
-                }
-                Some(Err(error)) => problem = Some(format!("the mesh cannot listen at {address}: {error}")),
-                None => {}
-            }
-        }
+        let problem = sockets.follow(proxy, &table.mesh);
         let denied = proxy.denials.recent().iter().map(|(_, call)| call.clone()).collect();
         let report = MeshReport { config: table.mesh.identities.config, problem, denied };
         drop(table);

@@ -1,0 +1,66 @@
+//! The sockets that a worker opens by itself: without a firewall, one for each address that programs call.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+
+use icefield_spec::Mesh;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::MeshTable;
+use crate::listener::{BACKLOG, ListeningPort};
+use crate::worker::{Proxy, accept, spawn_connection};
+
+/// The tasks that accept connections at the addresses of the mesh.
+#[derive(Default)]
+pub(super) struct OwnSockets {
+    open: BTreeMap<SocketAddrV4, AbortHandle>,
+    tasks: JoinSet<()>,
+}
+
+impl OwnSockets {
+    /// Listens at exactly the addresses of `mesh`. Returns a message for the operator if one of them is not to be had.
+    pub(super) fn follow(&mut self, proxy: &Arc<Proxy>, mesh: &MeshTable) -> Option<String> {
+        let wanted = mesh.listening_addresses();
+        self.open.extract_if(.., |address, _| !wanted.contains(address)).for_each(|(_, task)| task.abort());
+        while self.tasks.try_join_next().is_some() {}
+        let mut problem = None;
+        for address in wanted {
+            if !self.open.contains_key(&address)
+                && let Err(error) = self.listen(proxy, address)
+            {
+                problem = Some(format!("the mesh cannot listen at {address}: {error}"));
+            }
+        }
+        problem
+    }
+
+    fn listen(&mut self, proxy: &Arc<Proxy>, address: SocketAddrV4) -> io::Result<()> {
+        let listener = TcpListener::from_std(ListeningPort::shared(address.into())?.into())?;
+        self.open.insert(address, self.tasks.spawn(accept_until_drained(Arc::clone(proxy), listener)));
+        Ok(())
+    }
+
+    /// Waits until the worker drains, and has taken the last connection of each socket.
+    pub(super) async fn until_closed(mut self) {
+        while self.tasks.join_next().await.is_some() {}
+    }
+}
+
+async fn accept_until_drained(proxy: Arc<Proxy>, listener: TcpListener) {
+    let port: Arc<str> = Mesh::OUTBOUND.into();
+    tokio::select! {
+        () = accept(&proxy, &port, &listener) => {}
+        () = proxy.until_draining() => {}
+    }
+    // The next worker does not share this queue, so closing the socket would reset what is in it. The runtime may not have noticed
+    // the newest connections, so this asks the kernel.
+    let Ok(listener) = listener.into_std() else { return };
+    for (socket, peer) in std::iter::from_fn(|| listener.accept().ok()).take(BACKLOG.into()) {
+        if let Ok(socket) = socket.set_nonblocking(true).and_then(|()| TcpStream::from_std(socket)) {
+            spawn_connection(Arc::clone(&proxy), &port, socket, peer.ip());
+        }
+    }
+}
