@@ -41,6 +41,17 @@ fn config(cluster: &SecureCluster, node: &str) -> Value {
     serde_json::from_slice::<Value>(&text).unwrap()["mesh"].take()
 }
 
+/// True if the authorities that a node's proxy trusts have issued the certificates of all its services.
+fn has_trusted_certificates(cluster: &SecureCluster, node: &str) -> bool {
+    let config = config(cluster, node);
+    let authorities = cluster.environment.write("authorities.pem", config["authorities"].as_str().unwrap());
+    config["local"].as_object().unwrap().values().all(|service| {
+        let certificate = cluster.environment.write("service.pem", service["credential"].as_str().unwrap());
+        let mut verify = Command::new("openssl");
+        verify.args(["verify", "-CAfile"]).args([&authorities, &certificate]).output().unwrap().status.success()
+    })
+}
+
 /// Returns all packets on the cable of `n2` while `traffic` runs.
 fn capture(cluster: &SecureCluster, hosts: &Hosts, traffic: impl FnOnce()) -> String {
     let file = cluster.environment.path("packets");
@@ -146,6 +157,8 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
     let old = authorities()[0].clone();
     cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
     wait_for("the end of the old authority", || authorities().iter().all(|trusted| !trusted.contains(&old)));
+    // Without a spread, a node may drop the old authority before all of its services have a new certificate.
+    wait_for("the new certificates", || ["n1", "n2"].iter().all(|node| has_trusted_certificates(&cluster, node)));
     wait_for("the firewall", || status(&web, direct.clone()) == 0);
     wait_for("a new tunnel", || status(&web, json!({"to": "db"})) == 200);
 
