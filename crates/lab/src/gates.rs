@@ -50,7 +50,8 @@ pub fn run(kernel: &TestKernel, compiled: &Path, frames: u32, clock: GuestClock)
         command.args(["-icount", "shift=0,sleep=off"]);
     }
     command.arg("-kernel").arg(&kernel.kernel).arg("-initrd").arg(&kernel.initrd).arg("-append").arg(format!(
-        "console=ttyS0 quiet panic=-1 mitigations=off modules=network root=store init=/nix/store/bin/busybox -- sh /nix/store{folder}/start.sh"
+        "console=ttyS0 quiet panic=-1 mitigations=off norandmaps modules=network root=store \
+         init=/nix/store/bin/busybox -- sh /nix/store{folder}/start.sh"
     ));
     command.args([
         "-virtfs",

@@ -33,6 +33,8 @@ fn unpack(variant: &str, packages: &str) -> PathBuf {
     let mut command = Command::new("mmdebstrap");
     command.arg(format!("--variant={variant}")).arg(format!("--include={packages}"));
     command.args(["doc", "locale", "man"].map(|folder| format!("--dpkgopt=path-exclude=/usr/share/{folder}/*")));
+    // An unfinished folder is never used, so nothing needs to outlast a power cut.
+    command.arg("--dpkgopt=force-unsafe-io");
     command.arg(suite).arg(&unfinished).args(sources.iter().find(|file| Path::new(file).exists()));
     run(&mut command);
     fs::rename(&unfinished, &folder).unwrap();

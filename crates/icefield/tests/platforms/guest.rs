@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The emulator of a small machine. KVM would be ten times faster, but can hang where it does not work.
 const EMULATOR: [&str; 10] =
-    ["qemu-system-x86_64", "-accel", "tcg", "-smp", "2", "-m", "512", "-nodefaults", "-display", "none"];
+    ["qemu-system-x86_64", "-accel", "tcg", "-smp", "1", "-m", "512", "-nodefaults", "-display", "none"];
 
 /// A virtual machine with a disk and an address of its own. It loses its power when this value is dropped.
 pub(crate) struct Guest {
@@ -52,9 +52,10 @@ impl Guest {
         let mut command = hosts.command(0);
         // It ends with the thread of its test, even if that is killed.
         command.args(["setpriv", "--pdeathsig", "KILL"]);
+        // With random addresses, the emulator translates every program anew at each of its starts.
         command.args(EMULATOR).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
-            "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 net.ifnames=0 systemd.hostname={name} \
-             ip={address}:::255.255.0.0::eth0:off"
+            "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 norandmaps net.ifnames=0 \
+             systemd.hostname={name} ip={address}:::255.255.0.0::eth0:off"
         ));
         command.arg("-drive").arg(format!("id=disk,if=none,format=raw,file={}", self.disk.display()));
         command.args(["-device", "nvme,drive=disk,serial=disk"]);

@@ -40,12 +40,25 @@ IPv6AcceptRA=no
 LinkLocalAddressing=no
 END
 
+# Only the network card, which is of virtio, needs udev. With all other devices, each start would take half a minute longer.
+mkdir root/etc/systemd/system/systemd-udev-trigger.service.d
+cat > root/etc/systemd/system/systemd-udev-trigger.service.d/fast.conf <<END
+[Service]
+ExecStart=
+ExecStart=udevadm trigger --action=add --subsystem-match=pci --attr-match=vendor=0x1af4
+END
+
 chroot root sh -e <<END
 depmod "$(ls root/usr/lib/modules)"
 systemctl add-wants sockets.target shell.socket
 systemctl enable systemd-networkd systemd-network-generator
 # Nobody logs in at the console, and nothing is due in the minutes that the machine lives.
 systemctl mask getty.target timers.target
+# These would only repeat what the installation of the packages has done.
+systemctl mask ldconfig systemd-hwdb-update systemd-journal-catalog-update
+# Each of these takes the emulator seconds at every start, and has nothing to do.
+systemctl mask podman.service podman-auto-update podman-restart modprobe@.service
+rm /lib/systemd/system-generators/*
 END
 
 mke2fs -q -t ext4 -d root disk 4G

@@ -22,8 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// The root file system of the machines.
 static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
     let root = debian::installed(PACKAGES);
-    // With random addresses, the emulator translates every program anew at each of its starts.
-    fs::write(root.join("etc/kernel/cmdline"), "norandmaps quiet\n").unwrap();
+    // With random addresses, the emulator translates every program anew at each of its starts. The other defences slow it, too.
+    fs::write(root.join("etc/kernel/cmdline"), "mitigations=off init_on_alloc=0 norandmaps quiet\n").unwrap();
     root
 });
 
