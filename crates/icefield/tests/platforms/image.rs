@@ -39,13 +39,15 @@ cat > root/etc/systemd/network/70-eth0.network.d/fast.conf <<END
 IPv6AcceptRA=no
 LinkLocalAddressing=no
 END
+# The number in the name of the generated file depends on systemd's version.
+ln -s 70-eth0.network.d root/etc/systemd/network/90-eth0.network.d
 
 # Only the network card, which is of virtio, needs udev. With all other devices, each start would take half a minute longer.
 mkdir root/etc/systemd/system/systemd-udev-trigger.service.d
 cat > root/etc/systemd/system/systemd-udev-trigger.service.d/fast.conf <<END
 [Service]
 ExecStart=
-ExecStart=udevadm trigger --action=add --subsystem-match=pci --attr-match=vendor=0x1af4
+ExecStart=udevadm trigger --action=add --subsystem-match=pci --subsystem-match=virtio --attr-match=vendor=0x1af4
 END
 
 chroot root sh -e <<END
@@ -57,7 +59,7 @@ systemctl mask getty.target timers.target
 # These would only repeat what the installation of the packages has done.
 systemctl mask ldconfig systemd-hwdb-update systemd-journal-catalog-update
 # Each of these takes the emulator seconds at every start, and has nothing to do.
-systemctl mask podman.service podman-auto-update podman-restart modprobe@.service
+systemctl mask podman.socket podman.service podman-auto-update podman-restart modprobe@.service
 rm /lib/systemd/system-generators/*
 END
 
