@@ -19,17 +19,10 @@ const PACKAGES: &str =
 /// The longest time that something may take on emulated machines that share two processors.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Options of the kernel that spare the emulator work: drivers and services that have nothing to do, and defences. With random
-/// addresses, it translates every program anew at each of its starts.
-const FASTER: &str = "modprobe.blacklist=kvm_amd,powernow_k8,ata_piix,ata_generic systemd.mask=modprobe@.service \
-    systemd.mask=ldconfig.service systemd.mask=systemd-hwdb-update.service systemd.mask=systemd-journal-catalog-update.service \
-    systemd.mask=timers.target systemd.mask=getty-static.service systemd.mask=getty@tty1.service \
-    cryptomgr.notests mitigations=off init_on_alloc=0 norandmaps quiet\n";
-
 /// The root file system of the machines.
 static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
     let root = debian::installed(PACKAGES);
-    fs::write(root.join("etc/kernel/cmdline"), FASTER).unwrap();
+    run(Command::new("sh").args(["-ec", include_str!("fast-boot.sh")]).current_dir(&root));
     root
 });
 
