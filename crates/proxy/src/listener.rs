@@ -52,8 +52,8 @@ impl ListeningPort {
         Ok(Listener { name: self.name.clone(), socket })
     }
 
-    /// Listens for TCP at an address that the next worker can listen at, too, before this one has ended. From then on, that one
-    /// gets all new connections.
+    /// Listens for TCP at an address that the next worker can listen at, too, before this one has ended. Once the next worker
+    /// listens, it gets all new connections.
     pub(crate) fn shared(address: SocketAddr) -> Result<OwnedFd, Errno> {
         let socket = Self { name: String::new(), number: address.port(), is_udp: false }.socket(address.ip(), true)?;
         prefer_second(&socket);

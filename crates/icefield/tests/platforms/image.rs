@@ -42,7 +42,7 @@ END
 # The number in the name of the generated file depends on systemd's version.
 ln -s 70-eth0.network.d root/etc/systemd/network/90-eth0.network.d
 
-# Only the network card, which is of virtio, needs udev. With all other devices, each start would take half a minute longer.
+# Only the network card needs udev, and handling all devices slows each boot. 0x1af4 is the vendor of virtio devices.
 mkdir root/etc/systemd/system/systemd-udev-trigger.service.d
 cat > root/etc/systemd/system/systemd-udev-trigger.service.d/fast.conf <<END
 [Service]

@@ -57,8 +57,9 @@ impl Denials {
     }
 }
 
-/// Listens at the addresses of the current table before it returns, because the worker before this one is then told to stop. The task
-/// does so for each later table and writes the report, until the worker drains.
+/// Starts the task that listens at the addresses of each table and writes the report, until the worker drains.
+///
+/// The sockets of the current table are open when this returns, so the previous worker can then be told to stop.
 pub(crate) fn follow_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
     let mut sockets = OwnSockets::default();
     sockets.follow(&proxy, &proxy.table().mesh);
