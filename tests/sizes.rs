@@ -18,6 +18,16 @@ while True:
     time.sleep(0.2)
 "#;
 
+/// A program that uses a thirtieth of a core.
+const WORK: &str = r"
+import time
+began = time.monotonic()
+while True:
+    while time.process_time() * 30 < time.monotonic() - began:
+        pass
+    time.sleep(0.1)
+";
+
 /// Starts `web`, which runs [`HOG`] with the file `load`.
 fn start<'e>(environment: &'e TestEnvironment, size: &str) -> DevCluster<'e> {
     let (program, load) = (environment.write("hog.py", HOG), environment.write("load", "1"));
@@ -83,6 +93,28 @@ fn a_size_that_is_not_used_shrinks_after_a_day_or_is_only_proposed_with_python()
         assert!(["SIZE OF", "m auto", "1GiB", "measured for"].iter().all(|text| shown.contains(text)), "{shown}");
     }
     assert!(amount::<Bytes>(&web(&less).0["proposed"]["memory"]) < Bytes::new(100 << 20), "{less:#}");
+    cluster.stop();
+}
+
+#[test]
+fn a_replica_leaves_a_node_that_runs_short_of_cpu_with_python() {
+    let environment = TestEnvironment::new();
+    let program = environment.write("work.py", WORK);
+    // Both replicas fit on n1 by their sizes, and use more than it has.
+    let text = format!(
+        r#"cluster("c")
+node("n1", cpu = "40m", memory = "1GiB")
+telemetry(every = "1s")
+service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu = auto(max = "20m", day = "1m"),
+        update = rolling(healthy_for = "0s"))
+"#
+    );
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &text), None);
+    cluster.until("it runs", all_healthy);
+    environment.write("icefield.star", &format!(r#"{text}node("n2", cpu = 1, memory = "1GiB")"#));
+    environment.ok(["apply", "--yes"]);
+    wait_for("the move", || environment.ok(["events"]).contains("moved from n1 to n2: n1 may run short of cpu"));
+    cluster.until("it runs again", all_healthy);
     cluster.stop();
 }
 

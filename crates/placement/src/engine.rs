@@ -282,6 +282,19 @@ impl Engine {
         })
     }
 
+    /// Returns the nodes that `replica` could move to without breaking a rule or giving up a wish: all others that would take it and give
+    /// it less than one point fewer than its present node. It makes no decision, so the placement must need no changes.
+    pub fn equally_good_nodes(&mut self, replica: &ReplicaId) -> Vec<Name> {
+        let mut state = self.state.take().unwrap_or_else(|| self.build());
+        state.begin();
+        let key =
+            state.world.find_service(&replica.service).map(|service| ReplicaKey { service, index: replica.index });
+        let nodes = key.and_then(|key| explain::equally_good(&mut state, key));
+        state.undo();
+        self.state = Some(state);
+        nodes.unwrap_or_default()
+    }
+
     /// Makes a whole decision, calls `read` with the resulting state, and then undoes the decision.
     fn with_decision<T>(
         &mut self,

@@ -1,5 +1,5 @@
-//! The decisions that the cluster makes by measurements: the number of replicas, their [`size`], and the [`Risks`] of nodes. This crate is
-//! pure: times are arguments, in seconds since 1970.
+//! The decisions that the cluster makes by measurements: the number of replicas, their [`size`], the moves against [`overload`], and
+//! the [`Risks`] of nodes. This crate is pure: times are arguments, in seconds since 1970.
 //!
 //! The number of replicas is found like this:
 //!
@@ -25,6 +25,7 @@
 
 mod lessons;
 mod meter;
+pub mod overload;
 mod profile;
 mod replay;
 mod risk;

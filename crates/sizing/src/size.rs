@@ -1,13 +1,14 @@
 //! The CPU and the memory that replicas need.
 //!
-//! CPU is a reservation and no limit, so replicas whose peaks do not coincide can share room. A replica gets its mean use, and of the
-//! peak that its node has beyond the means the part that it causes: in proportion to its covariance with the node's use (the Euler
-//! allocation of risk). Memory is a limit, so each replica gets its own peak.
+//! CPU is a reservation and no limit, so replicas whose peaks do not coincide can share room. A replica gets its mean use, and a part of
+//! the peak that its node has beyond the means, in proportion to its own standard deviation. Memory is a limit, so each replica gets its
+//! own peak.
 
 use icefield_spec::{Bytes, Cpu, Size};
 
-/// The quantile of a node's use that counts as its peak.
-const PEAK: f32 = 0.99;
+/// The standard deviations above its mean use that count as a node's peak: the 99th percentile of a normal distribution. The measured
+/// percentile rests on three values of a day, and says less about the next one.
+const PEAK: f32 = 2.33;
 /// The share of the time in which full nodes are to have had enough CPU, by the margin.
 const COVERED: f32 = 0.995;
 /// The least and the largest margin for CPU, and the one without past days.
@@ -18,8 +19,6 @@ const MEMORY_MARGINS: [f32; 2] = [1.2, 1.5];
 const NEAR_LIMIT_MARGIN: f32 = 1.375;
 /// The number of parts of a day in which the last one counts as recent use.
 const RECENT_PARTS: usize = 24;
-/// The used share of its CPU from which a node is busy.
-const BUSY: f32 = 0.75;
 /// The least CPU of a replica, in cores.
 const LEAST_CPU: f32 = 0.01;
 /// The least memory of a replica. Its start is rarely measured, and needs some too.
@@ -28,6 +27,15 @@ const LEAST_MEMORY: Bytes = Bytes::new(32 << 20);
 /// The cores that one replica of each service has used in the same even intervals of a day; NaN where nothing was measured.
 #[derive(Debug, Clone, Copy)]
 pub struct FleetDay<'a>(pub &'a [Vec<f32>]);
+
+/// The use of one node in one interval.
+#[derive(Debug, Clone, Copy)]
+pub struct Fullness {
+    /// The use as a multiple of `size`.
+    factor: f32,
+    /// The sum of the shares of its replicas, in cores.
+    size: f32,
+}
 
 impl FleetDay<'_> {
     /// Returns the cores that a replica of each service needs without a margin; `None` for those without measurements. `nodes` lists the
@@ -41,10 +49,10 @@ impl FleetDay<'_> {
                 self.0[service].iter().map(move |value| if value.is_nan() { 0.0 } else { value - mean })
             };
             let total = sum_up(node.iter().map(|service| deviations(*service)));
-            let covariance =
-                |service: &usize| deviations(*service).zip(&total).map(|(own, all)| own * all).sum::<f32>().max(0.0);
-            let weights: Vec<f32> = node.iter().map(covariance).collect();
-            let scale = quantile(total, PEAK).unwrap_or(0.0).max(0.0) / weights.iter().sum::<f32>().max(1e-12);
+            let weights: Vec<f32> = node.iter().map(|service| root_mean_square(deviations(*service))).collect();
+            let highest = total.iter().copied().fold(0.0, f32::max);
+            let peak = highest.min(PEAK * root_mean_square(total.into_iter()));
+            let scale = peak / weights.iter().sum::<f32>().max(1e-12);
             for (service, weight) in node.iter().zip(weights) {
                 extras[*service] = (extras[*service].0 + weight * scale, extras[*service].1 + 1.0);
             }
@@ -55,13 +63,13 @@ impl FleetDay<'_> {
         means.into_iter().zip(extras).map(share).collect()
     }
 
-    /// Returns the use of each node in each interval, as multiples of the `shares` of its replicas, which are those of an earlier day.
-    pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<f32> {
+    /// Returns the use of each node in each interval, beside the `shares` of its replicas, which are those of an earlier day.
+    pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<Fullness> {
         let of_node = |node: &Vec<usize>| {
             let known = || node.iter().filter_map(|service| Some((&self.0[*service], shares[*service]?)));
             let size: f32 = known().map(|(_, share)| share).sum();
             let used = sum_up(known().map(|(values, _)| values.iter().map(|value| value.max(0.0))));
-            used.into_iter().map(move |used| used / size)
+            used.into_iter().map(move |used| Fullness { factor: used / size, size })
         };
         nodes.iter().flat_map(of_node).collect()
     }
@@ -74,19 +82,26 @@ impl FleetDay<'_> {
 }
 
 /// Returns the factor by which shares would have been enough on the following days, from their [`FleetDay::fullness`].
-pub fn cpu_margin(fullness: Vec<f32>) -> f32 {
+///
+/// Each node counts by its size. One with a single small replica is often at a multiple of its share, and far from being overloaded.
+pub fn cpu_margin(mut fullness: Vec<Fullness>) -> f32 {
     let [least, most, usual] = CPU_MARGINS;
-    quantile(fullness, COVERED).map_or(usual, |margin| margin.clamp(least, most))
+    if fullness.is_empty() {
+        return usual;
+    }
+    let mut uncovered = fullness.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - COVERED);
+    fullness.retain(|one| one.factor > least);
+    fullness.sort_unstable_by(|one, other| other.factor.total_cmp(&one.factor));
+    let is_covered = |one: &&Fullness| {
+        uncovered -= f64::from(one.size);
+        uncovered < 0.0
+    };
+    fullness.iter().find(is_covered).map_or(least, |one| one.factor.min(most))
 }
 
 /// Returns the CPU to propose for a replica: its share with the margin, or more if it has `recent`ly used more.
 pub fn proposed_cpu(share: f32, margin: f32, recent: f32) -> Cpu {
     Cpu::from_millis(rounded((share * margin).max(recent) * 1e3))
-}
-
-/// True if a node with this much CPU is busy when its replicas use `cores`.
-pub fn is_busy(cores: f32, capacity: Cpu) -> bool {
-    cores * 1e3 > capacity.millis() as f32 * BUSY
 }
 
 /// Returns the memory to propose for the peaks of days, oldest first, in bytes. The margin is the most by which a day has exceeded all
@@ -140,10 +155,9 @@ pub fn mean(values: &[f32]) -> Option<f32> {
     (count > 0.0).then(|| sum / count)
 }
 
-fn quantile(mut values: Vec<f32>, share: f32) -> Option<f32> {
-    let at = (values.len().checked_sub(1)? as f32 * share).round() as usize;
-    let at = at.min(values.len() - 1);
-    Some(*values.select_nth_unstable_by(at, f32::total_cmp).1)
+fn root_mean_square(values: impl ExactSizeIterator<Item = f32>) -> f32 {
+    let count = values.len().max(1) as f32;
+    (values.map(|value| value * value).sum::<f32>() / count).sqrt()
 }
 
 /// Adds up series, value by value.
@@ -184,6 +198,12 @@ mod tests {
         };
         assert_eq!([0.1, 1.5, 1_000.0].map(margin), [1.05, 1.5, 2.0]);
         assert_eq!(cpu_margin(FleetDay(&first).fullness(&nodes, &[None])), 1.3);
+    }
+
+    #[test]
+    fn a_nearly_empty_node_does_not_set_the_margin_of_a_fleet() {
+        let (nodes, day) = ([vec![0], vec![1]], [vec![11.0; 288], vec![0.05; 288]]);
+        assert_eq!(cpu_margin(FleetDay(&day).fullness(&nodes, &[Some(10.0), Some(0.01)])), 1.1);
     }
 
     #[test]

@@ -9,12 +9,22 @@ use crate::Failure;
 
 /// The shares of announced failures and of false alarms. Of failed disks, 44 % had shown a strong sign (Pinheiro et al., FAST 2007), and
 /// at least 65 % of uncorrectable memory errors follow corrected ones (Schroeder et al., SIGMETRICS 2009).
-const CASES: [(f64, f64); 7] =
-    [(0.0, 0.0), (0.2, 0.5), (0.44, 0.1), (0.44, 0.5), (0.44, 0.9), (0.65, 0.1), (0.65, 0.9)];
+const CASES: [(f64, f64); 6] = [(0.2, 0.5), (0.44, 0.1), (0.44, 0.5), (0.44, 0.9), (0.65, 0.1), (0.65, 0.9)];
+
+/// The number of seeds without warnings. There the difference is so small that one seed cannot tell it from chance.
+const SEEDS: u64 = 10;
+
+/// The results of all runs.
+#[derive(Debug, Serialize)]
+pub(super) struct FailureRuns {
+    /// For each seed, without predictions and with them.
+    without_warnings: Vec<Vec<Counts>>,
+    with_warnings: Vec<FailureResults>,
+}
 
 /// The results for one share of announced failures and one share of false alarms.
 #[derive(Debug, Serialize)]
-pub(super) struct FailureResults {
+struct FailureResults {
     announced: f64,
     false_alarms: f64,
     /// Without predictions.
@@ -34,11 +44,16 @@ struct Counts {
 }
 
 /// Runs all cases with this many `failures` each.
-pub(super) fn measure(failures: u32) -> Result<Vec<FailureResults>, Failure> {
-    let count = |case, reactions: &[Reaction]| count_side_by_side(failures, case, reactions);
-    let none = count((0.0, 0.0), &[Reaction::Ignore])?[0];
+pub(super) fn measure(failures: u32) -> Result<FailureRuns, Failure> {
+    let unannounced = Scenario { seed: 1, failures, announced: 0.0, false_alarms: 0.0 };
+    let with_seed = |seed| count_side_by_side(&Scenario { seed, ..unannounced }, [Reaction::Ignore, Reaction::Avoid]);
+    let without_warnings = (1..=SEEDS).map(with_seed).collect::<Result<Vec<_>, _>>()?;
+    let none = without_warnings[0][0];
     let compare = |(announced, false_alarms)| {
-        let both = count((announced, false_alarms), &[Reaction::Blind, Reaction::Avoid])?;
+        let both = count_side_by_side(
+            &Scenario { announced, false_alarms, ..unannounced },
+            [Reaction::Blind, Reaction::Avoid],
+        )?;
         let (blind, icefield) = (both[0], both[1]);
         let fewer = 100.0 - 100.0 * icefield.interrupted as f64 / blind.interrupted.min(none.interrupted) as f64;
         Ok(FailureResults {
@@ -50,18 +65,14 @@ pub(super) fn measure(failures: u32) -> Result<Vec<FailureResults>, Failure> {
             fewer_interruptions_percent: fewer.round(),
         })
     };
-    CASES.into_iter().map(compare).collect()
+    let with_warnings = CASES.into_iter().map(compare).collect::<Result<_, Failure>>()?;
+    Ok(FailureRuns { without_warnings, with_warnings })
 }
 
 /// Runs one case with each reaction. Each run has a runtime of its own, and so needs a thread.
-fn count_side_by_side(
-    failures: u32,
-    (announced, false_alarms): (f64, f64),
-    reactions: &[Reaction],
-) -> Result<Vec<Counts>, Failure> {
-    let scenario = &Scenario { seed: 1, failures, announced, false_alarms };
+fn count_side_by_side(scenario: &Scenario, reactions: [Reaction; 2]) -> Result<Vec<Counts>, Failure> {
     scope(|scope| {
-        let runs: Vec<_> = reactions.iter().map(|reaction| scope.spawn(move || run(scenario, *reaction))).collect();
+        let runs = reactions.map(|reaction| scope.spawn(move || run(scenario, reaction)));
         let mut counts = Vec::new();
         for run in runs {
             let Harm { interrupted, moves } = run.join().map_err(|_| "the simulator has panicked")??;

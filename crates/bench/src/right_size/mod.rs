@@ -10,8 +10,9 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
+use icefield_sizing::overload::{Load, LoadedNode, reliefs};
 use icefield_sizing::{Lessons, Meter, Observation, Reading, Scaler, Trace, size};
-use icefield_spec::{Autoscale, Bytes, Run, Service, Unit};
+use icefield_spec::{Autoscale, Bytes, Cpu, Run, Service, Unit};
 use serde::Serialize;
 
 use crate::machine::Machine;
@@ -36,8 +37,8 @@ pub(crate) struct RightSize {
     name: &'static str,
     traces: Option<Vec<traces::TraceResults>>,
     planetlab: Option<Vec<planetlab::PairResults>>,
-    failures: Option<Vec<failures::FailureResults>>,
-    /// The time to find the sizes of 10,000 services with three replicas each, from two days that were read before.
+    failures: Option<failures::FailureRuns>,
+    /// The time to find the sizes of 10,000 services with three replicas each, and a move against overload, from two days that were read before.
     sizes_ms: f64,
     /// The slowest of 100 steps for 10,000 services, each with a forecast.
     decide_ms: f64,
@@ -76,6 +77,13 @@ fn speed_of_sizes() -> f64 {
         (0..1_000).map(|node| (0..30).map(|at| (node * 30 + at) % day.len()).collect()).collect();
     let (began, day) = (Instant::now(), size::FleetDay(&day));
     let margin = size::cpu_margin(day.fullness(&nodes, &day.shares(&nodes)));
+    let loads: Vec<Load> = day.0.iter().map(|cores| Load::after(cores)).collect();
+    let loaded = |(at, services): (usize, &Vec<usize>)| {
+        // Every second node is short of CPU.
+        LoadedNode { cpu: Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services: services.clone() }
+    };
+    let loaded: Vec<LoadedNode> = nodes.iter().enumerate().map(loaded).collect();
+    black_box(reliefs(&loads, &loaded, |_, _| true, |from, _| (0..nodes.len()).filter(|to| *to != from).collect()));
     for (share, recent) in day.shares(&nodes).into_iter().zip(day.recent()) {
         black_box(share.map(|share| size::proposed_cpu(share, margin, recent)));
     }

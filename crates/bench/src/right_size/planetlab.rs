@@ -6,6 +6,7 @@ use std::io::read_to_string;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
+use icefield_sizing::overload::{Load, LoadedNode, most_moves, reliefs};
 use icefield_sizing::size::{self, FleetDay};
 use icefield_sizing::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
@@ -142,55 +143,76 @@ impl Pair {
         }
     }
 
-    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free room, and a machine that finds none
-    /// leaves a busy node.
+    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free room, and machines leave nodes that
+    /// are likely to be overloaded.
     fn adapt(&self, margin: f32) -> Totals {
-        let (mut wanted, mut granted) = (self.sizes(margin), self.sizes(margin));
-        let (mut nodes, mut overloaded, mut moves) = (spread(&granted), 0, 0);
+        let sizes = self.sizes(margin);
+        let mut fleet = SizedFleet { nodes: spread(&sizes), wanted: sizes.clone(), granted: sizes };
+        let (mut overloaded, mut moves) = (0, 0);
         for time in 0..DAY {
-            overloaded += self.overloaded(&nodes, time);
+            overloaded += self.overloaded(&fleet.nodes, time);
             if (time + 1) % PASS != 0 {
                 continue;
             }
-            let seen: Vec<Vec<f32>> = self
-                .learned
-                .iter()
-                .zip(&self.judged)
-                .map(|(old, new)| [&old[time + 1..], &new[..=time]].concat())
-                .collect();
-            let (shares, recent) = (FleetDay(&seen).shares(&nodes), FleetDay(&seen).recent());
-            for (machine, wanted) in wanted.iter_mut().enumerate() {
-                let with = |cpu| Size { cpu, memory: Bytes::new(1) };
-                let proposed = size::proposed_cpu(shares[machine].unwrap_or(0.0), margin, recent[machine]);
-                *wanted = size::next_size(with(Cpu::from_millis(*wanted)), with(proposed), true).cpu.millis();
-                granted[machine] = granted[machine].min(*wanted);
-            }
-            let is_busy = |node: &Vec<usize>| {
-                size::is_busy(node.iter().map(|machine| recent[*machine]).sum(), Cpu::from_millis(NODE))
-            };
-            let busy: Vec<bool> = nodes.iter().map(is_busy).collect();
-            for may_move in [false, true] {
-                for (node, machine) in places(&nodes) {
-                    let room =
-                        |node: usize| NODE.saturating_sub(nodes[node].iter().map(|machine| granted[*machine]).sum());
-                    let other =
-                        (0..nodes.len()).max_by_key(|node| room(*node)).filter(|other| room(*other) >= wanted[machine]);
-                    if wanted[machine] - granted[machine] <= room(node) {
-                        granted[machine] = wanted[machine];
-                    } else if let Some(other) = other.filter(|_| may_move && busy[node]) {
-                        nodes[node].retain(|own| *own != machine);
-                        nodes[other].push(machine);
-                        (granted[machine], moves) = (wanted[machine], moves + 1);
-                    }
-                }
+            let until_now = |(old, new): (&Vec<f32>, &Vec<f32>)| [&old[time + 1..], &new[..=time]].concat();
+            let seen: Vec<Vec<f32>> = self.learned.iter().zip(&self.judged).map(until_now).collect();
+            fleet.resize(FleetDay(&seen), margin);
+            let loads: Vec<Load> = seen.iter().map(|day| Load::after(day)).collect();
+            while moves < most_moves(loads.len()) && fleet.relieve(&loads) {
+                moves += 1;
             }
         }
-        self.totals(&nodes, overloaded, moves)
+        self.totals(&fleet.nodes, overloaded, moves)
     }
 }
 
-fn places(nodes: &[Vec<usize>]) -> Vec<(usize, usize)> {
-    nodes.iter().enumerate().flat_map(|(node, machines)| machines.iter().map(move |machine| (node, *machine))).collect()
+/// The machines of each node, and the sizes of all machines.
+struct SizedFleet {
+    nodes: Vec<Vec<usize>>,
+    wanted: Vec<u64>,
+    granted: Vec<u64>,
+}
+
+impl SizedFleet {
+    fn room(&self, node: usize) -> u64 {
+        NODE.saturating_sub(self.nodes[node].iter().map(|machine| self.granted[*machine]).sum())
+    }
+
+    fn resize(&mut self, day: FleetDay<'_>, margin: f32) {
+        let (shares, recent) = (day.shares(&self.nodes), day.recent());
+        for (machine, wanted) in self.wanted.iter_mut().enumerate() {
+            let with = |cpu| Size { cpu, memory: Bytes::new(1) };
+            let proposed = size::proposed_cpu(shares[machine].unwrap_or(0.0), margin, recent[machine]);
+            *wanted = size::next_size(with(Cpu::from_millis(*wanted)), with(proposed), true).cpu.millis();
+            self.granted[machine] = self.granted[machine].min(*wanted);
+        }
+        self.grow();
+    }
+
+    fn grow(&mut self) {
+        for (node, machines) in self.nodes.iter().enumerate() {
+            for machine in machines {
+                if self.wanted[*machine] - self.granted[*machine] <= self.room(node) {
+                    self.granted[*machine] = self.wanted[*machine];
+                }
+            }
+        }
+    }
+
+    /// Makes the best move to a node with room. Returns false if none is worth it.
+    fn relieve(&mut self, loads: &[Load]) -> bool {
+        let loaded = |machines: &Vec<usize>| LoadedNode { cpu: Cpu::from_millis(NODE), services: machines.clone() };
+        let nodes: Vec<LoadedNode> = self.nodes.iter().map(loaded).collect();
+        let rooms: Vec<u64> = (0..nodes.len()).map(|node| self.room(node)).collect();
+        let with_room = |from: usize, at: usize| {
+            (0..nodes.len()).filter(|to| *to != from && rooms[*to] >= self.granted[self.nodes[from][at]]).collect()
+        };
+        let Some(best) = reliefs(loads, &nodes, |_, _| true, with_room).first().copied() else { return false };
+        let machine = self.nodes[best.from].remove(best.replica);
+        self.nodes[best.to].push(machine);
+        self.grow();
+        true
+    }
 }
 
 /// Puts each machine, the largest first, on the node that `choose` picks of the free room of all, or on a new one if it does not fit there.

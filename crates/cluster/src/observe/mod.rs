@@ -4,6 +4,7 @@
 mod any_heartbeat;
 mod budget;
 mod endpoint_changes;
+mod expected_loads;
 mod foreign_ports;
 mod health;
 mod log_sinks;
@@ -21,6 +22,7 @@ mod servers;
 mod traffic;
 mod transition;
 
+pub use expected_loads::ExpectedLoads;
 pub(crate) use foreign_ports::ForeignPorts;
 pub(crate) use health::Health;
 pub(crate) use node_observation::NodeObservation;

@@ -56,8 +56,8 @@ pub struct Observations {
     /// True once no report has the names that replicas had before [`crate::state::NAMED`].
     has_new_names: bool,
     pub(super) watch: ServerObservations,
-    /// The nodes whose processors were busy lately. Replicas that have no room for more CPU leave only these.
-    pub busy: std::collections::BTreeSet<Name>,
+    /// The use of CPU that the history expects.
+    pub loads: super::ExpectedLoads,
 }
 
 /// An event about a replica. It is recorded only if the replica is placed on that node.
@@ -93,7 +93,7 @@ impl Observations {
             events: Vec::new(),
             has_new_names: false,
             watch: ServerObservations::default(),
-            busy: std::collections::BTreeSet::new(),
+            loads: super::ExpectedLoads::default(),
         }
     }
 

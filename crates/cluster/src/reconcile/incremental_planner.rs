@@ -134,22 +134,15 @@ impl IncrementalPlanner {
     /// Returns moves of `replicas` to nodes that have room for the sizes that their services want. The state must have been solved
     /// before.
     pub(super) fn with_wanted_sizes(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
-        let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
-        for replica in replicas {
-            let Some(record) = state.services.get(&replica.service) else { continue };
-            if let Some(sizes) = &mut records.entry(&replica.service).or_insert_with(|| record.clone()).sizes {
-                sizes.granted.insert(replica.index, sizes.wanted);
+        let mut replicas = replicas.clone();
+        let changes = loop {
+            let changes = self.place_with_wanted_sizes(state, &replicas);
+            // A replica that finds no node stays where it is, so its room is not free for the others.
+            let placed: BTreeSet<&ReplicaId> = changes.iter().map(|change| &change.replica).collect();
+            if replicas.extract_if(.., |replica| !placed.contains(replica)).count() == 0 || replicas.is_empty() {
+                break changes;
             }
-            self.engine.set_replica(replica.clone(), None);
-        }
-        records.iter().for_each(|(name, record)| self.set_demands(state, name, record));
-        let changes = self.engine.solve().changes;
-        for (name, record) in records.keys().filter_map(|name| state.services.get_key_value(*name)) {
-            self.set_demands(state, name, record);
-        }
-        for replica in replicas {
-            self.engine.set_replica(replica.clone(), state.placed.get(replica).cloned());
-        }
+        };
         // Room that others would have to make is not there.
         let displaced = changes.iter().filter(|change| !replicas.contains(&change.replica));
         let crowded: BTreeSet<&Name> =
@@ -171,6 +164,27 @@ impl IncrementalPlanner {
         changes.iter().filter_map(as_move).collect()
     }
 
+    /// Returns the changes if `replicas` were placed anew with the sizes that their services want. The engine stays as it was.
+    fn place_with_wanted_sizes(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+        let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
+        for replica in replicas {
+            let Some(record) = state.services.get(&replica.service) else { continue };
+            if let Some(sizes) = &mut records.entry(&replica.service).or_insert_with(|| record.clone()).sizes {
+                sizes.granted.insert(replica.index, sizes.wanted);
+            }
+            self.engine.set_replica(replica.clone(), None);
+        }
+        records.iter().for_each(|(name, record)| self.set_demands(state, name, record));
+        let changes = self.engine.solve().changes;
+        for (name, record) in records.keys().filter_map(|name| state.services.get_key_value(*name)) {
+            self.set_demands(state, name, record);
+        }
+        for replica in replicas {
+            self.engine.set_replica(replica.clone(), state.placed.get(replica).cloned());
+        }
+        changes
+    }
+
     fn set_demands(&mut self, state: &State, name: &ServiceName, record: &ServiceRecord) {
         if let Some(service) = state.spec.as_ref().and_then(|spec| spec.services.get(name)) {
             self.engine.set_service(name.clone(), self.demands.make(state, &self.wanted, name, service, record));
@@ -186,6 +200,11 @@ impl IncrementalPlanner {
     /// Returns the room on a node, as of the last decision; see [`Engine::room_on`].
     pub(super) fn room_on(&mut self, node: &Name) -> Size {
         self.engine.room_on(node)
+    }
+
+    /// Returns the nodes that a replica could move to, as of the last decision; see [`Engine::equally_good_nodes`].
+    pub(super) fn equally_good_nodes(&mut self, replica: &ReplicaId) -> Vec<Name> {
+        self.engine.equally_good_nodes(replica)
     }
 
     /// Returns the room in a quota, as of the last decision; see [`Engine::room_in`].

@@ -32,6 +32,7 @@ mod moves;
 mod objective;
 mod offline;
 mod outlook;
+mod overload;
 mod placing;
 mod pushes;
 mod rebalance;

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::StateVersion;
-use icefield_placement::{Solution, Unplaced};
+use icefield_placement::{ReplicaId, Solution, Unplaced};
 use icefield_spec::{Name, Timestamp};
 
 use super::batches::PlacementBatches;
@@ -10,8 +10,8 @@ use super::evacuations::{self, FailedEvacuations};
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use super::{
-    Config, bases, clocks, drain, health, holders, jobs, leases, moves, pushes, rebalance, reservations, risks,
-    rollouts, sizes, stranded, troubles, trust,
+    Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, reservations,
+    risks, rollouts, sizes, stranded, troubles, trust,
 };
 use crate::observe::{ForeignPorts, Observations};
 use crate::{Command, State};
@@ -63,6 +63,9 @@ pub struct Reconciler {
     growing: sizes::SizeMoves,
     /// The moves away from nodes with a high risk.
     escaping: DrainMoves,
+    /// The moves away from nodes that may run short of CPU, and the one of them that the last decision has made.
+    relieving: overload::ReliefMoves,
+    relief: Option<(ReplicaId, Name)>,
     /// The turns of interrupted pushes for which the way back was proposed.
     undone: BTreeSet<u64>,
     /// The number of placement decisions so far.
@@ -90,7 +93,11 @@ impl Reconciler {
         seen.follow_names(state);
         health::judge(state, seen, config, now);
         troubles::judge(state, seen, now);
+        seen.loads.follow(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
+        if let Some(relief) = self.relief.take() {
+            seen.loads.proposed = Some(relief);
+        }
         if let Some(placing) = placing {
             self.settled = placing.settled.then(|| (state.basis, seen.health().suspects.clone(), seen.foreign_ports()));
             seen.set_unplaced(placing.unplaced, now);
@@ -204,23 +211,25 @@ impl Reconciler {
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(bases::due(state, seen, now));
                 if commands.is_empty() {
-                    commands.extend(drain::due(state, seen, &mut self.planner, &mut self.leaving, now));
-                }
-                if commands.is_empty() {
-                    commands.extend(sizes::due(state, seen, &mut self.planner, &mut self.growing, now));
-                }
-                if commands.is_empty() {
-                    commands.extend(risks::due(state, seen, &mut self.planner, &mut self.escaping, now));
-                }
-                if commands.is_empty() {
-                    commands.extend(reservations::due(state, &mut self.planner, now));
-                }
-                if commands.is_empty() {
-                    commands.extend(rebalance::due(state, seen, &mut self.planner, &mut self.tried, now));
+                    commands.extend(self.tidy(state, seen, now));
                 }
                 (commands, placing.map(|(_, placing)| placing))
             }
         }
+    }
+
+    /// Returns the most urgent of the commands that can wait until nothing else is due.
+    fn tidy(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+        drain::due(state, seen, &mut self.planner, &mut self.leaving, now)
+            .or_else(|| sizes::due(state, seen, &mut self.planner, &mut self.growing, now))
+            .or_else(|| risks::due(state, seen, &mut self.planner, &mut self.escaping, now))
+            .or_else(|| reservations::due(state, &mut self.planner, now))
+            .or_else(|| rebalance::due(state, seen, &mut self.planner, &mut self.tried, now))
+            .or_else(|| {
+                let command = overload::due(state, seen, &mut self.planner, &mut self.relieving, now)?;
+                self.relief = overload::moved_by(&command);
+                Some(command)
+            })
     }
 }
 

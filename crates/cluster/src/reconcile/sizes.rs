@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{SizeReason, StateVersion};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp};
+use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
 use super::incremental_planner::IncrementalPlanner;
 use super::replica_view::{ReplicaHealth, ReplicaView};
@@ -44,7 +44,7 @@ pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) ->
 /// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with room for them.
 ///
 /// A replica grows only into free room of its node and its quota. Replicas that have to restart for it, or to move, do so by the rules of a
-/// rollout. Only a replica that waits is moved, never its neighbours.
+/// rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so `overload` decides about moves for it.
 pub(super) fn due(
     state: &State,
     seen: &Observations,
@@ -82,6 +82,11 @@ pub(super) fn due(
     moves.step(state, seen, planner, usize::MAX, now)
 }
 
+/// True if the cluster may take a replica of `service` with `unit` to another node for its size.
+pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
+    !service.daemon && !unit.is_tied() && !unit.is_singleton()
+}
+
 /// One decision about all replicas that wait.
 struct GrantRound<'a> {
     state: &'a State,
@@ -92,7 +97,7 @@ struct GrantRound<'a> {
     nodes: BTreeMap<Name, Size>,
     /// The same for quotas.
     quotas: BTreeMap<Name, Size>,
-    /// The replicas that should move, because their nodes have no room.
+    /// The replicas that should move, because their nodes have too little memory.
     cramped: BTreeSet<ReplicaId>,
 }
 
@@ -114,8 +119,7 @@ impl GrantRound<'_> {
             let from = record.size_of(index, unit);
             let allowed = within(from, record.wanted_size(unit), *quota);
             let to = within(from, allowed, *room);
-            let can_move = !service.daemon && !unit.is_tied() && !unit.is_singleton();
-            if can_move && (to.memory != allowed.memory || (to.cpu != allowed.cpu && seen.busy.contains(node))) {
+            if to.memory != allowed.memory && can_move(service, unit) {
                 self.cramped.insert(replica.clone());
             }
             if to == from {

@@ -1,13 +1,19 @@
 //! Sizes that the cluster chooses.
 
+use std::collections::BTreeMap;
+
 use icefield_api::SizeReason;
 use icefield_cluster::state::SizeChange;
 use icefield_cluster::{Applied, Command};
-use icefield_spec::{Autoscale, Autosize, Bounds, Bytes, Cpu, Quota, Service, Size};
+use icefield_sizing::overload::Load;
+use icefield_spec::{Autoscale, Autosize, Bounds, Bytes, Cpu, Millis, Port, Prefer, Quota, Rules, Service, Size, Spec};
 use proptest::prelude::*;
 
 use crate::declare::{name, service, spec, store};
 use crate::world::World;
+
+/// The time for which a move against overload is counted.
+const DAY: Millis = Millis::new(30_000);
 
 fn size(millis: u64, mebibytes: u64) -> Size {
     Size { cpu: Cpu::from_millis(millis), memory: Bytes::new(mebibytes << 20) }
@@ -36,6 +42,24 @@ fn sizes(world: &World) -> Vec<Size> {
     sizes
 }
 
+/// Returns a cluster with two nodes, in which all replicas of `declared` are on n1.
+fn crowded(declared: &Spec) -> World {
+    let (mut world, mut first) = (World::new(2), declared.clone());
+    first.nodes.remove("n2");
+    for spec in [&first, declared] {
+        world.apply(spec);
+        world.until(10_000, World::is_settled);
+    }
+    world
+}
+
+/// Tells the leader that each replica of some services steadily uses so many cores, and lets it act.
+fn expect(world: &mut World, cores: &[(&str, f32)]) {
+    let loads = cores.iter().map(|(service, cores)| (name(service), Load::after(&[*cores])));
+    world.seen.loads.set(loads.collect(), DAY, world.time());
+    world.run(8_000);
+}
+
 #[test]
 fn replicas_grow_in_place_as_far_as_there_is_room() {
     let mut world = World::settled(&spec(1, &[("web", auto(service("v1", 3)))]));
@@ -51,18 +75,73 @@ fn replicas_grow_in_place_as_far_as_there_is_room() {
 }
 
 #[test]
-fn a_replica_leaves_a_full_node_for_cpu_only_if_that_is_busy_and_never_its_neighbours() {
-    let services = [("web", auto(service("v1", 1))), ("other", service("v1", 6))];
-    let mut world = World::new(2);
-    world.apply(&spec(1, &services));
-    world.until(10_000, World::is_settled);
-    world.apply(&spec(2, &services));
+fn a_replica_leaves_a_full_node_for_memory_but_not_for_cpu_and_never_its_neighbours() {
+    let mut other = service("v1", 6);
+    other.unit.memory = size(0, 1_024).memory;
+    let mut world = crowded(&spec(2, &[("web", auto(service("v1", 1))), ("other", other)]));
     want(&mut world, "web", size(2_000, 64));
     world.run(5_000);
     assert_eq!((sizes(&world), world.node_of("web/0")), (vec![size(500, 64)], Some(name("n1"))));
-    world.seen.busy.insert(name("n1"));
-    world.until(5_000, |world| sizes(world) == [size(2_000, 64)]);
+    want(&mut world, "web", size(2_000, 4_096));
+    world.until(5_000, |world| sizes(world) == [size(2_000, 4_096)]);
     assert_eq!((world.node_of("web/0"), world.state.placed.on_node("n1").count()), (Some(name("n2")), 6));
+}
+
+#[test]
+fn the_room_of_a_replica_that_fits_nowhere_else_draws_no_other() {
+    let sized = |mut service: Service, node: &str, mebibytes| {
+        service.rules.prefer = vec![Prefer { label: "node".into(), value: node.into(), weight: 5 }];
+        service.unit.memory = size(0, mebibytes).memory;
+        service
+    };
+    let (web, api) = (sized(auto(service("v1", 1)), "n1", 64), sized(auto(service("v1", 1)), "n2", 4_096));
+    let (first, second) = (sized(service("v1", 1), "n1", 6_000), sized(service("v1", 1), "n2", 1_000));
+    let mut world = World::settled(&spec(2, &[("web", web), ("api", api), ("first", first), ("second", second)]));
+    want(&mut world, "api", size(500, 8_192));
+    want(&mut world, "web", size(500, 4_000));
+    world.run(5_000);
+    assert_eq!((world.node_of("web/0"), world.node_of("api/0")), (Some(name("n1")), Some(name("n2"))));
+}
+
+#[test]
+fn only_replicas_with_a_chosen_cpu_leave_a_node_that_runs_short_of_it() {
+    let mut web = auto(service("v1", 1));
+    web.unit.ports.insert(name("http"), Port::Dynamic);
+    let services = [("web", web), ("other", service("v1", 4)), ("db", auto(store("v1", 1)))];
+    let mut world = crowded(&spec(2, &services));
+    expect(&mut world, &[("web", 0.5), ("other", 0.3), ("db", 0.5)]);
+    assert_eq!(world.state.placed.on_node("n2").count(), 0);
+    expect(&mut world, &[("web", 0.5), ("other", 0.6), ("db", 1.0)]);
+    let moved: Vec<String> = world.state.placed.on_node("n2").map(|(replica, _)| replica.to_string()).collect();
+    assert_eq!(moved, ["web/0"]);
+    let events = format!("{:?}", world.state.events);
+    assert!(events.contains("n1 may run short of cpu: its replicas use 3900m ± 265m of 4"), "{events}");
+    assert!(world.is_settled() && world.state.placed.get(&"web/0".parse().unwrap()).unwrap().ports.len() == 1);
+}
+
+#[test]
+fn no_replica_gives_up_a_wish_to_relieve_its_node() {
+    let mut web = auto(service("v1", 2));
+    web.rules =
+        Rules { prefer: vec![Prefer { label: "node".into(), value: "n1".into(), weight: 5 }], ..Rules::default() };
+    let mut world = crowded(&spec(2, &[("web", web)]));
+    expect(&mut world, &[("web", 2.0)]);
+    assert_eq!(world.state.placed.on_node("n2").count(), 0);
+}
+
+#[test]
+fn one_replica_in_five_moves_in_a_day_and_one_at_a_time() {
+    let mut web = auto(service("v1", 10));
+    web.unit.cpu = Cpu::from_millis(100);
+    let mut world = crowded(&spec(2, &[("web", web)]));
+    world.count_anew();
+    let mut moved_after = |pause| {
+        world.run(pause);
+        expect(&mut world, &[("web", 0.6)]);
+        world.state.placed.on_node("n2").count()
+    };
+    assert_eq!([0, 0, DAY.get()].map(&mut moved_after), [2, 2, 4]);
+    assert_eq!(world.fewest, 9);
 }
 
 #[test]
@@ -138,8 +217,10 @@ proptest! {
     ) {
         let services = [("web", auto(service("v1", 4))), ("api", auto(service("v1", 3))), ("db", auto(store("v1", 2)))];
         let mut world = World::settled(&spec(3, &services));
-        world.seen.busy = world.agents.keys().cloned().collect();
+        let mut loads = BTreeMap::new();
         for (service, millis, mebibytes, pause) in wishes {
+            loads.insert(name(services[service].0), Load::after(&[millis as f32 / 1e3]));
+            world.seen.loads.set(loads.clone(), Millis::new(1), world.time());
             want(&mut world, services[service].0, size(millis, mebibytes));
             world.run(pause);
             let status = world.status();

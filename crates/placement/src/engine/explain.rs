@@ -1,6 +1,9 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use icefield_spec::Name;
+
+use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::obstacles::exclusions;
 use super::state::State;
@@ -21,15 +24,9 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     let spot = state.take_away(key);
     let here = spot.as_ref().map(|spot| spot.node);
     let tie = group.demand.ties.get(&key.index).map(|node| Tie::new(node, &state.world));
-    let mut others = group.candidates(state, true);
-    others.retain(|node| Some(*node) != here && tie.as_ref().is_none_or(|tie| tie.admits(state, *node)));
-    let mut points = vec![0; others.len()];
-    for rule in &group.soft {
-        rule.add(state, &others, &mut points);
-    }
-    let mut ranked: Vec<_> = points.into_iter().map(Reverse).zip(others).collect();
+    let mut ranked = others(state, &group, tie.as_ref(), here);
     // The sort is stable, so the first by name wins among nodes with equal points.
-    ranked.sort_by_key(|(points, _)| *points);
+    ranked.sort_by_key(|(points, _)| Reverse(*points));
     ranked.truncate(ALTERNATIVES);
     let parts = |node: NodeId| -> Vec<ScorePart> {
         let part = |rule: &dyn Soft| ScorePart {
@@ -49,6 +46,34 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     };
     state.undo_to(mark);
     Some(explanation)
+}
+
+/// Returns the other nodes that would take a placed replica, and give it less than one point fewer than its own. Leaves `state`
+/// unchanged.
+pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Name>> {
+    let group = Arc::clone(state.world.group_of(key)?);
+    for rule in &group.hard {
+        rule.prepare(state);
+    }
+    let mark = state.mark();
+    let here = state.take_away(key)?.node;
+    let tie = group.demand.ties.get(&key.index).map(|node| Tie::new(node, &state.world));
+    let least = group.soft.iter().map(|rule| rule.points(state, here)).fold(-POINT, i64::saturating_add);
+    let good = others(state, &group, tie.as_ref(), Some(here)).into_iter().filter(|(points, _)| *points > least);
+    let names = good.map(|(_, node)| state.world.name(node).clone()).collect();
+    state.undo_to(mark);
+    Some(names)
+}
+
+/// Returns the nodes besides `here` that would take one more replica of `group`, each after its points, sorted by name.
+fn others(state: &State, group: &Group, tie: Option<&Tie>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
+    let mut nodes = group.candidates(state, true);
+    nodes.retain(|node| Some(*node) != here && tie.is_none_or(|tie| tie.admits(state, *node)));
+    let mut points = vec![0; nodes.len()];
+    for rule in &group.soft {
+        rule.add(state, &nodes, &mut points);
+    }
+    points.into_iter().zip(nodes).collect()
 }
 
 #[cfg(test)]

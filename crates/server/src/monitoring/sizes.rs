@@ -1,6 +1,6 @@
 //! The leader's choice of sizes for replicas, and its proposals for the others. It learns them from the history every half hour.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use icefield_cluster::{Command, State, view};
 use icefield_metrics::history::{DAY, History, HistoryError, Points};
 use icefield_metrics::recorder::{Frame, Subject};
 use icefield_raft::blocking;
+use icefield_sizing::overload::Load;
 use icefield_sizing::seconds;
 use icefield_sizing::size::{self, FleetDay};
 use icefield_spec::{Cpu, Millis, Name, ServiceName, Size, Unit};
@@ -32,9 +33,17 @@ const SOON: u32 = 60;
 pub(super) struct MeasuredUse {
     pub(super) used: Size,
     proposed: Size,
+    load: Load,
     /// The seconds that were measured in the last day.
     measured: u32,
     was_killed: bool,
+}
+
+impl MeasuredUse {
+    /// True if an hour of a `day` was measured. Less may be only the work of starting.
+    const fn is_proven(&self, day: u32) -> bool {
+        self.measured >= day / 24
+    }
 }
 
 /// The past of one service.
@@ -75,8 +84,7 @@ impl Monitoring {
     /// Returns the size of a service with `unit` beside its use; `None` if it is fixed and there is nothing to propose yet.
     pub(crate) fn sizing(&self, state: &State, service: &ServiceName, unit: &Unit) -> Option<Sizing> {
         let known = lock(&self.uses).get(service).copied();
-        // A proposal for people needs at least an hour.
-        let proven = known.filter(|known| known.measured >= day_of(unit) / 24);
+        let proven = known.filter(|known| known.is_proven(day_of(unit)));
         let sizing = (proven.is_some() || unit.autosize.is_some()).then(|| view::sizing(state, service, unit))?;
         Some(Sizing {
             used: known.map(|known| known.used),
@@ -139,31 +147,32 @@ async fn pass(app: &App) -> Option<()> {
         }
     }
     let state = app.group.state().await;
+    let shortest = Millis::new(u64::from(*groups.keys().next()?) * 1_000);
     let judged = blocking(move || {
         let (mut uses, mut loads) = (BTreeMap::new(), BTreeMap::new());
-        groups.into_iter().for_each(|(day, services)| uses.extend(judge(&state, (day, time), services, &mut loads)));
-        let capacity = |node: &Name| Some(spec.fleet_node(node.as_str())?.machine.cpu);
-        let busy =
-            loads.into_iter().filter(|(node, cores)| capacity(node).is_some_and(|cpu| size::is_busy(*cores, cpu)));
-        let busy: BTreeSet<Name> = busy.map(|(node, _)| node).collect();
+        for (day, services) in groups {
+            let judged = judge(&state, (day, time), services);
+            let proven = judged.iter().filter(|(_, known)| known.is_proven(day));
+            loads.extend(proven.map(|(name, known)| (name.clone(), known.load)));
+            uses.extend(judged);
+        }
         let changes: Vec<SizeChange> = uses.iter().filter_map(|(name, used)| change(&state, name, used)).collect();
-        (uses, busy, changes)
+        (uses, loads, changes)
     });
-    let (uses, busy, changes) = judged.await.ok()?;
+    let (uses, loads, changes) = judged.await.ok()?;
     *lock(&app.monitoring.uses) = uses;
-    app.leading.hold().await.as_mut()?.busy = busy;
+    app.leading.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
     if !changes.is_empty() {
         app.group.propose(Command::Resize { at: app.clock.now(), changes }).await.ok()?;
     }
     Some(())
 }
 
-/// Returns the use of services with the same `day`, and adds the cores that they have recently used to the `loads` of their nodes.
+/// Returns the use of services with the same `day`.
 fn judge(
     state: &State,
     (day, now): (u32, u32),
     services: Vec<(ServiceName, PastUse)>,
-    loads: &mut BTreeMap<Name, f32>,
 ) -> Vec<(ServiceName, MeasuredUse)> {
     let mut by_node: BTreeMap<&Name, Vec<usize>> = BTreeMap::new();
     let (mut before, mut last, mut rest) = (Vec::new(), Vec::new(), Vec::new());
@@ -177,12 +186,9 @@ fn judge(
         last.push(later);
         rest.push((name, peaks));
     }
-    let (names, nodes): (Vec<&Name>, Vec<Vec<usize>>) = by_node.into_iter().unzip();
+    let nodes: Vec<Vec<usize>> = by_node.into_values().collect();
     let margin = size::cpu_margin(FleetDay(&last).fullness(&nodes, &FleetDay(&before).shares(&nodes)));
     let (shares, recent) = (FleetDay(&last).shares(&nodes), FleetDay(&last).recent());
-    for (node, replicas) in names.into_iter().zip(&nodes) {
-        *loads.entry(node.clone()).or_default() += replicas.iter().map(|service| recent[*service]).sum::<f32>();
-    }
     let measured = |(at, (name, peaks)): (usize, (ServiceName, Vec<f32>))| {
         let cpu = Cpu::from_millis((size::mean(&last[at])? * 1e3).round() as u64);
         let used = Size { cpu, memory: size::mebibytes(peaks.iter().copied().fold(0.0, f32::max)) };
@@ -190,7 +196,7 @@ fn judge(
             Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
         let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
         let was_killed = was_killed(state, &name, day, now);
-        Some((name, MeasuredUse { used, proposed, measured, was_killed }))
+        Some((name, MeasuredUse { used, proposed, load: Load::after(&last[at]), measured, was_killed }))
     };
     rest.into_iter().enumerate().filter_map(measured).collect()
 }

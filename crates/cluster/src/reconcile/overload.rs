@@ -1,0 +1,90 @@
+//! The moves of replicas with `cpu = auto()` away from nodes that are likely to run short of CPU.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::StateVersion;
+use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
+use icefield_sizing::overload::{Load, LoadedNode, Relief, most_moves, reliefs};
+use icefield_spec::{Name, Service, ServiceName, Timestamp};
+
+use super::incremental_planner::IncrementalPlanner;
+use super::safe_moves::PendingMoves;
+use crate::observe::{ExpectedLoads, Observations};
+use crate::{Command, State};
+
+/// Alternative moves, decided from one basis of the state, its suspect nodes, the loads of one time, and the moves so far.
+pub(super) type ReliefMoves = PendingMoves<(StateVersion, BTreeSet<Name>, Timestamp, usize)>;
+
+/// Returns the command with the best move that the rules of a rollout allow now, unless the day's moves are used up.
+pub(super) fn due(
+    state: &State,
+    seen: &Observations,
+    planner: &mut IncrementalPlanner,
+    moves: &mut ReliefMoves,
+    now: Timestamp,
+) -> Option<Command> {
+    let loads = Some(&seen.loads).filter(|loads| now < loads.until)?;
+    let from = (state.basis, seen.health().suspects.clone(), loads.until, loads.moves());
+    moves.update(from, || alternatives(state, loads, planner).unwrap_or_default());
+    moves.step(state, seen, planner, 1, now)
+}
+
+/// Returns the replica that a command of [`due`] moves, and its new node.
+pub(super) fn moved_by(command: &Command) -> Option<(ReplicaId, Name)> {
+    let Command::Place { changes, .. } = command else { return None };
+    let Change { replica, kind: ChangeKind::Move { to, .. }, .. } = changes.first()? else { return None };
+    Some((replica.clone(), to.node.clone()))
+}
+
+fn may_move(service: &Service) -> bool {
+    service.unit.auto_cpu().is_some() && super::sizes::can_move(service, &service.unit)
+}
+
+/// True if a replica waits for more memory. It moves for that alone, or the two kinds of moves could undo each other.
+fn lacks_memory(state: &State, replica: &ReplicaId) -> bool {
+    let wanted =
+        state.services.get(&replica.service).and_then(|record| Some(record.wanted_size(record.target_unit()?)));
+    wanted.zip(state.size_of(replica)).is_some_and(|(wanted, present)| present.memory < wanted.memory)
+}
+
+fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalPlanner) -> Option<Vec<Change>> {
+    let spec = state.spec.as_deref()?;
+    let services: Vec<&ServiceName> = loads.by_service.keys().collect();
+    let movable: Vec<bool> = services.iter().map(|name| spec.services.get(*name).is_some_and(may_move)).collect();
+    let placed = |service: usize| state.placed.placement().service(services[service].as_str());
+    let movable_replicas = (0..services.len()).filter(|service| movable[*service]).flat_map(placed).count();
+    if loads.moves() >= most_moves(movable_replicas) {
+        return None;
+    }
+    let cpus: BTreeMap<Name, _> = spec.fleet().map(|node| (node.name.clone(), node.machine.cpu)).collect();
+    let names: Vec<&Name> = cpus.keys().collect();
+    let mut nodes: Vec<LoadedNode> = cpus.values().map(|cpu| LoadedNode { cpu: *cpu, services: Vec::new() }).collect();
+    let mut indexes = vec![Vec::new(); nodes.len()];
+    for service in 0..services.len() {
+        for (index, assignment) in placed(service) {
+            if let Ok(node) = names.binary_search(&&assignment.node) {
+                nodes[node].services.push(service);
+                indexes[node].push(index);
+            }
+        }
+    }
+    let id = |node: usize, at: usize| ReplicaId::new(services[nodes[node].services[at]].clone(), indexes[node][at]);
+    let destinations = |node, at| {
+        let good = planner.equally_good_nodes(&id(node, at));
+        good.iter().filter_map(|name| names.binary_search(&name).ok()).collect()
+    };
+    let change = |relief: Relief| {
+        let (replica, from) = (id(relief.from, relief.replica), names[relief.from].clone());
+        let ([mean, deviation], cpu) = (relief.load.as_cpu(), nodes[relief.from].cpu);
+        let reason = format!("{from} may run short of cpu: its replicas use {mean} ± {deviation} of {cpu}");
+        // The ports are chosen when the move is checked.
+        let revision = state.placed.get(&replica)?.revision;
+        let to = Assignment { node: names[relief.to].clone(), revision, ports: BTreeMap::new() };
+        Some(Change { replica, kind: ChangeKind::Move { from, to }, reason })
+    };
+    let loads: Vec<Load> = loads.by_service.values().copied().collect();
+    let is_free_to_go =
+        |node: usize, at: usize| movable[nodes[node].services[at]] && !lacks_memory(state, &id(node, at));
+    let reliefs = reliefs(&loads, &nodes, is_free_to_go, destinations);
+    Some(reliefs.into_iter().filter_map(change).collect())
+}

@@ -1,0 +1,224 @@
+//! The chance that a node runs short of CPU, and the moves that lower it.
+//!
+//! Sizes come from the last day, and replicas grow only into free room. So a node can be within its reservations and still be overloaded.
+//! Here its use is a random variable, with the mean and the variance that its replicas have lately had. Replicas of one service rise and
+//! fall together; different services count as independent.
+
+use icefield_spec::Cpu;
+
+/// The number of parts of a day after one of which a measurement has 1/e of its weight in the mean.
+const MEAN_PARTS: f64 = 8.0;
+/// The deviation that even the steadiest replica is expected to have, as a share of its mean.
+const LEAST_DEVIATION: f64 = 0.1;
+/// The most cores of a replica that are believed.
+const MOST_CORES: f32 = 1_000.0;
+/// The slope of the logistic distribution that stands in for the normal one. Measured use has the longer tail of the logistic one.
+const SLOPE: f64 = 1.9;
+/// The least gain of a move, as a share of one node's time: a minute and a half of overload in a day.
+const LEAST_GAIN: f64 = 0.001;
+/// The most replicas for which other nodes are looked at.
+const CANDIDATES: usize = 64;
+/// The number of replicas for each of which one may move in a day.
+const REPLICAS_PER_MOVE: usize = 5;
+
+/// The CPU that a replica, or all replicas of a node, are expected to use next.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Load {
+    /// In cores.
+    mean: f64,
+    variance: f64,
+}
+
+impl Load {
+    /// Estimates it from the cores in the even intervals of the last day, oldest first. NaN and negative values are not measured.
+    pub fn after(day: &[f32]) -> Self {
+        let average = |parts: f64, of: &dyn Fn(f64) -> f64| {
+            let (decay, mut sum, mut weight) = ((-parts / day.len() as f64).exp(), 0.0, 0.0);
+            for cores in day {
+                (sum, weight) = (sum * decay, weight * decay);
+                if *cores >= 0.0 {
+                    (sum, weight) = (sum + of(cores.min(MOST_CORES).into()), weight + 1.0);
+                }
+            }
+            if weight > 0.0 { sum / weight } else { 0.0 }
+        };
+        let mean = average(MEAN_PARTS, &|cores| cores);
+        // Peaks are rare, so the variance needs the whole day.
+        Self { mean, variance: average(1.0, &|cores| (cores - mean).powi(2)) + (LEAST_DEVIATION * mean).powi(2) }
+    }
+
+    /// Returns the mean and the standard deviation.
+    pub fn as_cpu(self) -> [Cpu; 2] {
+        [self.mean, self.variance.sqrt()].map(|cores| Cpu::from_millis((cores * 1e3).round() as u64))
+    }
+
+    /// Returns the load of a node after the number of replicas with the load `each` has changed there.
+    fn with(self, each: Self, (before, after): (usize, usize)) -> Self {
+        let (before, after) = (before as f64, after as f64);
+        Self {
+            mean: self.mean + (after - before) * each.mean,
+            variance: (self.variance + (after * after - before * before) * each.variance).max(0.0),
+        }
+    }
+
+    /// Returns the cost of this load on so many `cores`. While it is small, it is the share of the time with overload. Unlike that share
+    /// it keeps growing, so that an overloaded node is no free place for more.
+    fn cost(self, cores: f64) -> f64 {
+        let excess = SLOPE * (self.mean - cores) / self.variance.sqrt().max(1e-6);
+        excess.max(0.0) + (-excess.abs()).exp().ln_1p()
+    }
+}
+
+/// The replicas of one node.
+#[derive(Debug, Clone)]
+pub struct LoadedNode {
+    /// The CPU that it has.
+    pub cpu: Cpu,
+    /// The service of each replica, as an index of the loads.
+    pub services: Vec<usize>,
+}
+
+impl LoadedNode {
+    fn cores(&self) -> f64 {
+        self.cpu.millis() as f64 / 1e3
+    }
+
+    fn count(&self, service: usize) -> usize {
+        self.services.iter().filter(|own| **own == service).count()
+    }
+
+    fn load(&self, loads: &[Load]) -> Load {
+        let mut services = self.services.clone();
+        services.sort_unstable();
+        let add = |sum: Load, same: &[usize]| sum.with(loads[same[0]], (0, same.len()));
+        services.chunk_by(usize::eq).fold(Load::default(), add)
+    }
+}
+
+/// A move that makes overload less likely. Nodes are indexes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Relief {
+    /// The node that the replica leaves.
+    pub from: usize,
+    /// Its position among the replicas there.
+    pub replica: usize,
+    /// The node that takes it.
+    pub to: usize,
+    /// The load of `from` before the move.
+    pub load: Load,
+    gain: f64,
+}
+
+/// Returns the moves that are worth a restart, the best first. They are alternatives: each is judged as if it were the only one.
+///
+/// `loads` has that of one replica of each service. `may_move` and `destinations` get a node and the position of a replica on it;
+/// `destinations` returns the other nodes that would take it, and is called at most 64 times.
+pub fn reliefs(
+    loads: &[Load],
+    nodes: &[LoadedNode],
+    may_move: impl Fn(usize, usize) -> bool,
+    mut destinations: impl FnMut(usize, usize) -> Vec<usize>,
+) -> Vec<Relief> {
+    let totals: Vec<Load> = nodes.iter().map(|node| node.load(loads)).collect();
+    let costs: Vec<f64> = totals.iter().zip(nodes).map(|(total, node)| total.cost(node.cores())).collect();
+    let mut candidates = Vec::new();
+    for (from, node) in nodes.iter().enumerate().filter(|(from, _)| costs[*from] > LEAST_GAIN) {
+        for (replica, service) in node.services.iter().enumerate().filter(|(replica, _)| may_move(from, *replica)) {
+            let count = node.count(*service);
+            let gain = costs[from] - totals[from].with(loads[*service], (count, count - 1)).cost(node.cores());
+            candidates.push(Relief { from, replica, to: from, load: totals[from], gain });
+        }
+    }
+    let best_first = |reliefs: &mut Vec<Relief>| {
+        reliefs.retain(|relief| relief.gain > LEAST_GAIN);
+        reliefs.sort_by(|one, other| other.gain.total_cmp(&one.gain));
+    };
+    best_first(&mut candidates);
+    let with_best_node = |candidate: Relief| {
+        let service = nodes[candidate.from].services[candidate.replica];
+        let onto = |to: usize| {
+            let (count, cores) = (nodes[to].count(service), nodes[to].cores());
+            let after = totals[to].with(loads[service], (count, count + 1));
+            let gain = candidate.gain - (after.cost(cores) - costs[to]).max(0.0);
+            (after.mean < cores).then_some(Relief { to, gain, ..candidate })
+        };
+        let possible = destinations(candidate.from, candidate.replica).into_iter().filter_map(onto);
+        possible.min_by(|one, other| other.gain.total_cmp(&one.gain))
+    };
+    let mut reliefs = candidates.into_iter().take(CANDIDATES).filter_map(with_best_node).collect();
+    best_first(&mut reliefs);
+    reliefs
+}
+
+/// Returns the most moves in a day for this many replicas that may move: one in five, but one even for fewer than five.
+pub fn most_moves(replicas: usize) -> usize {
+    (replicas / REPLICAS_PER_MOVE).max(replicas.min(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Returns the load of a replica that alternates between two numbers of cores.
+    fn between(low: f32, high: f32) -> Load {
+        Load::after(&[low, high].repeat(144))
+    }
+
+    /// Returns the best move among nodes with four cores, as the service and the node that it goes to.
+    fn best(loads: &[Load], nodes: &[&[usize]]) -> Option<(usize, usize)> {
+        let node = |services: &&[usize]| LoadedNode { cpu: Cpu::from_millis(4_000), services: services.to_vec() };
+        let nodes: Vec<LoadedNode> = nodes.iter().map(node).collect();
+        let others = |from, _| (0..nodes.len()).filter(|to| *to != from).collect();
+        let relief = *reliefs(loads, &nodes, |_, _| true, others).first()?;
+        Some((nodes[relief.from].services[relief.replica], relief.to))
+    }
+
+    #[test]
+    fn the_last_hours_count_most_and_gaps_not_at_all() {
+        let day = [vec![1.0; 216], vec![f32::NAN; 12], vec![-7.0; 12], vec![3.0; 48]].concat();
+        assert_eq!(Load::after(&day).as_cpu().map(Cpu::millis), [2_700, 1_491]);
+        assert_eq!([Load::after(&[]), Load::after(&[f32::NAN])], [Load::default(); 2]);
+    }
+
+    #[test]
+    fn the_same_mean_is_relieved_only_if_it_has_peaks() {
+        let (steady, peaked) = ([between(0.7, 0.7); 4], [between(0.2, 1.2); 4]);
+        assert_eq!(best(&steady, &[&[0, 1, 2, 3], &[]]), None);
+        assert_eq!(best(&peaked, &[&[0, 1, 2, 3], &[]]), Some((0, 1)));
+    }
+
+    #[test]
+    fn a_replica_goes_where_its_peaks_meet_no_others() {
+        let loads = [between(0.2, 1.2), between(0.2, 1.2)];
+        assert_eq!(best(&loads, &[&[0, 0, 0], &[0], &[1]]), Some((0, 2)));
+    }
+
+    #[test]
+    fn overload_is_neither_passed_on_nor_piled_up() {
+        let loads = [between(3.9, 3.9), between(2.5, 2.5), between(900.0, f32::INFINITY)];
+        assert_eq!(best(&loads, &[&[0], &[]]), None);
+        assert_eq!(best(&loads, &[&[1, 1], &[1, 1]]), None);
+        assert_eq!(best(&loads, &[&[2], &[2], &[]]), None);
+    }
+
+    proptest! {
+        #[test]
+        fn moves_come_to_an_end_whatever_was_measured(
+            days in prop::collection::vec(prop::collection::vec(prop_oneof![9 => 0.0..2.0_f32, 1 => any::<f32>()], 0..4), 4),
+            mut nodes in prop::collection::vec(prop::collection::vec(0..4_usize, 0..6), 1..5),
+        ) {
+            let loads: Vec<Load> = days.iter().map(|day| Load::after(day)).collect();
+            for moves in 0.. {
+                let loaded = |services: &Vec<usize>| LoadedNode { cpu: Cpu::from_millis(4_000), services: services.clone() };
+                let loaded: Vec<LoadedNode> = nodes.iter().map(loaded).collect();
+                let others = |from, _| (0..loaded.len()).filter(|to| *to != from).collect();
+                let Some(relief) = reliefs(&loads, &loaded, |_, _| true, others).first().copied() else { break };
+                let service = nodes[relief.from].remove(relief.replica);
+                nodes[relief.to].push(service);
+                prop_assert!(moves < 100);
+            }
+        }
+    }
+}
