@@ -1,3 +1,5 @@
+use std::ffi::OsString;
+
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::args::ClusterArgs;
@@ -174,6 +176,13 @@ pub(crate) enum Command {
     Proxy(commands::proxy::ProxyArgs),
 }
 
+/// Parses the arguments after the name of one command without defining all others, which would cost a process about 1 MiB for as long as
+/// it runs. Returns `None` if they are wrong or ask for help: the complete parser answers then.
+pub(crate) fn parse_alone<A: clap::Args>(arguments: impl Iterator<Item = OsString>) -> Option<A> {
+    let command = without_empty_variables(A::augment_args(clap::Command::new("icefield").no_binary_name(true)));
+    A::from_arg_matches_mut(&mut command.try_get_matches_from(arguments).ok()?).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,7 +197,7 @@ mod tests {
         let line =
             ["icefield", "agent", "--node=n1", "--data=/d", "--address=h", "--server=http://a,http://b", "--no-peers"];
         let Command::Agent(complete) = Cli::parse_from(line).command else { panic!("not an agent") };
-        let alone = |line: &[&str]| commands::agent::AgentArgs::parse_alone(line.iter().map(Into::into));
+        let alone = |line: &[&str]| parse_alone::<commands::agent::AgentArgs>(line.iter().map(Into::into));
         assert_eq!(format!("{:?}", alone(&line[2..]).unwrap()), format!("{complete:?}"));
         assert!(alone(&line[3..]).is_none() && alone(&["--help"]).is_none());
     }

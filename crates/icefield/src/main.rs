@@ -56,9 +56,8 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use icefield_worker::{TemplateWorker, template_worker_main};
 
-use crate::cli::Cli;
+use crate::cli::{Cli, parse_alone};
 use crate::command_error::CommandError;
-use crate::commands::agent::AgentArgs;
 
 /// The allocator. A leader of thousands of agents allocates and frees memory all the time; the system's allocator does twice
 /// the work for that, and returns less memory.
@@ -78,8 +77,13 @@ fn main() -> ExitCode {
             return finish(Err(icefield_push::enter_sandbox(arguments).into()));
         }
         Some(first) if first == *"agent" => {
-            if let Some(arguments) = AgentArgs::parse_alone(arguments) {
+            if let Some(arguments) = parse_alone(arguments) {
                 return finish(commands::agent::run(arguments));
+            }
+        }
+        Some(first) if first == *"proxy" => {
+            if let Some(arguments) = parse_alone(arguments) {
+                return finish(commands::proxy::run(arguments));
             }
         }
         _ => {}

@@ -1,9 +1,8 @@
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
-use clap::{Args, FromArgMatches as _};
+use clap::Args;
 use icefield_agent::{
     Agent, AgentConfig, AgentError, DnsConfig, EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers,
     Sources, SystemConfig, SystemdConfig, Timings,
@@ -21,7 +20,7 @@ use crate::clock_arguments::ClockArguments;
 use crate::command_error::CommandError;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::environment::{variable, without_empty_variables};
+use crate::environment::variable;
 use crate::guest_arguments::GuestArguments;
 use crate::open_files::keep_open_files;
 use crate::token_argument::join_token;
@@ -142,15 +141,6 @@ pub(crate) struct AgentArgs {
     /// End when the process that started this one ends
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
-}
-
-impl AgentArgs {
-    /// Parses the arguments after `icefield agent` without defining all other commands, which would cost an agent 0.5 MiB for
-    /// as long as it runs. Returns `None` if they are wrong or ask for help: the complete parser answers then.
-    pub(crate) fn parse_alone(arguments: impl Iterator<Item = OsString>) -> Option<Self> {
-        let command = without_empty_variables(Self::augment_args(clap::Command::new("agent").no_binary_name(true)));
-        Self::from_arg_matches_mut(&mut command.try_get_matches_from(arguments).ok()?).ok()
-    }
 }
 
 /// The systemd that runs services.
