@@ -113,7 +113,7 @@ service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu 
     cluster.until("it runs", all_healthy);
     environment.write("icefield.star", &format!(r#"{text}node("n2", cpu = 1, memory = "1GiB")"#));
     environment.ok(["apply", "--yes"]);
-    wait_for("the move", || environment.ok(["events"]).contains("moved from n1 to n2: n1 may run short of cpu"));
+    wait_for("the move", || environment.ok(["events"]).contains("moved from n1 to n2: n1 risks overload"));
     cluster.until("it runs again", all_healthy);
     cluster.stop();
 }

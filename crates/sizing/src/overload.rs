@@ -76,9 +76,16 @@ pub struct LoadedNode {
     pub cpu: Cpu,
     /// The service of each replica, as an index of the loads.
     pub services: Vec<usize>,
+    /// The CPU that is reserved for further replicas, whose use is not known. It counts against taking more, and makes none leave.
+    pub unmeasured: Cpu,
 }
 
 impl LoadedNode {
+    /// Creates a node on which all replicas were measured.
+    pub const fn new(cpu: Cpu, services: Vec<usize>) -> Self {
+        Self { cpu, services, unmeasured: Cpu::from_millis(0) }
+    }
+
     fn cores(&self) -> f64 {
         self.cpu.millis() as f64 / 1e3
     }
@@ -137,7 +144,8 @@ pub fn reliefs(
     let with_best_node = |candidate: Relief| {
         let service = nodes[candidate.from].services[candidate.replica];
         let onto = |to: usize| {
-            let (count, cores) = (nodes[to].count(service), nodes[to].cores());
+            let count = nodes[to].count(service);
+            let cores = nodes[to].cores() - nodes[to].unmeasured.millis() as f64 / 1e3;
             let after = totals[to].with(loads[service], (count, count + 1));
             let gain = candidate.gain - (after.cost(cores) - costs[to]).max(0.0);
             (after.mean < cores).then_some(Relief { to, gain, ..candidate })
@@ -168,7 +176,7 @@ mod tests {
 
     /// Returns the best move among nodes with four cores, as the service and the node that it goes to.
     fn best(loads: &[Load], nodes: &[&[usize]]) -> Option<(usize, usize)> {
-        let node = |services: &&[usize]| LoadedNode { cpu: Cpu::from_millis(4_000), services: services.to_vec() };
+        let node = |services: &&[usize]| LoadedNode::new(Cpu::from_millis(4_000), services.to_vec());
         let nodes: Vec<LoadedNode> = nodes.iter().map(node).collect();
         let others = |from, _| (0..nodes.len()).filter(|to| *to != from).collect();
         let relief = *reliefs(loads, &nodes, |_, _| true, others).first()?;
@@ -211,7 +219,7 @@ mod tests {
         ) {
             let loads: Vec<Load> = days.iter().map(|day| Load::after(day)).collect();
             for moves in 0.. {
-                let loaded = |services: &Vec<usize>| LoadedNode { cpu: Cpu::from_millis(4_000), services: services.clone() };
+                let loaded = |services: &Vec<usize>| LoadedNode::new(Cpu::from_millis(4_000), services.clone());
                 let loaded: Vec<LoadedNode> = nodes.iter().map(loaded).collect();
                 let others = |from, _| (0..loaded.len()).filter(|to| *to != from).collect();
                 let Some(relief) = reliefs(&loads, &loaded, |_, _| true, others).first().copied() else { break };

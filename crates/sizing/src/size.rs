@@ -10,7 +10,7 @@ use icefield_spec::{Bytes, Cpu, Size};
 /// percentile rests on three values of a day, and says less about the next one.
 const PEAK: f32 = 2.33;
 /// The share of the time in which full nodes are to have had enough CPU, by the margin.
-const COVERED: f32 = 0.995;
+const COVERED: f32 = 0.996;
 /// The least and the largest margin for CPU, and the one without past days.
 const CPU_MARGINS: [f32; 3] = [1.05, 2.0, 1.3];
 /// The least and the largest margin for memory.

@@ -80,7 +80,7 @@ fn speed_of_sizes() -> f64 {
     let loads: Vec<Load> = day.0.iter().map(|cores| Load::after(cores)).collect();
     let loaded = |(at, services): (usize, &Vec<usize>)| {
         // Every second node is short of CPU.
-        LoadedNode { cpu: Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services: services.clone() }
+        LoadedNode::new(Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services.clone())
     };
     let loaded: Vec<LoadedNode> = nodes.iter().enumerate().map(loaded).collect();
     black_box(reliefs(&loads, &loaded, |_, _| true, |from, _| (0..nodes.len()).filter(|to| *to != from).collect()));

@@ -201,7 +201,7 @@ impl SizedFleet {
 
     /// Makes the best move to a node with room. Returns false if none is worth it.
     fn relieve(&mut self, loads: &[Load]) -> bool {
-        let loaded = |machines: &Vec<usize>| LoadedNode { cpu: Cpu::from_millis(NODE), services: machines.clone() };
+        let loaded = |machines: &Vec<usize>| LoadedNode::new(Cpu::from_millis(NODE), machines.clone());
         let nodes: Vec<LoadedNode> = self.nodes.iter().map(loaded).collect();
         let rooms: Vec<u64> = (0..nodes.len()).map(|node| self.room(node)).collect();
         let with_room = |from: usize, at: usize| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_sizing::overload::{Load, LoadedNode, Relief, most_moves, reliefs};
-use icefield_spec::{Name, Service, ServiceName, Timestamp};
+use icefield_spec::{Cpu, Name, Service, ServiceName, Timestamp};
 
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::PendingMoves;
@@ -58,25 +58,18 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     }
     let cpus: BTreeMap<Name, _> = spec.fleet().map(|node| (node.name.clone(), node.machine.cpu)).collect();
     let names: Vec<&Name> = cpus.keys().collect();
-    let mut nodes: Vec<LoadedNode> = cpus.values().map(|cpu| LoadedNode { cpu: *cpu, services: Vec::new() }).collect();
-    let mut indexes = vec![Vec::new(); nodes.len()];
-    for service in 0..services.len() {
-        for (index, assignment) in placed(service) {
-            if let Ok(node) = names.binary_search(&&assignment.node) {
-                nodes[node].services.push(service);
-                indexes[node].push(index);
-            }
-        }
-    }
-    let id = |node: usize, at: usize| ReplicaId::new(services[nodes[node].services[at]].clone(), indexes[node][at]);
-    let destinations = |node, at| {
-        let good = planner.equally_good_nodes(&id(node, at));
+    let (nodes, replicas): (Vec<LoadedNode>, Vec<Vec<&ReplicaId>>) =
+        cpus.iter().map(|(node, cpu)| loaded(state, node, *cpu, &services)).unzip();
+    let destinations = |node: usize, at: usize| {
+        let good = planner.equally_good_nodes(replicas[node][at]);
         good.iter().filter_map(|name| names.binary_search(&name).ok()).collect()
     };
     let change = |relief: Relief| {
-        let (replica, from) = (id(relief.from, relief.replica), names[relief.from].clone());
+        let (replica, from) = (replicas[relief.from][relief.replica].clone(), names[relief.from].clone());
         let ([mean, deviation], cpu) = (relief.load.as_cpu(), nodes[relief.from].cpu);
-        let reason = format!("{from} may run short of cpu: its replicas use {mean} ± {deviation} of {cpu}");
+        let reason = format!(
+            "{from} risks overload: its replicas use {mean} of {cpu} cpu, with a standard deviation of {deviation}"
+        );
         // The ports are chosen when the move is checked.
         let revision = state.placed.get(&replica)?.revision;
         let to = Assignment { node: names[relief.to].clone(), revision, ports: BTreeMap::new() };
@@ -84,7 +77,26 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     };
     let loads: Vec<Load> = loads.by_service.values().copied().collect();
     let is_free_to_go =
-        |node: usize, at: usize| movable[nodes[node].services[at]] && !lacks_memory(state, &id(node, at));
+        |node: usize, at: usize| movable[nodes[node].services[at]] && !lacks_memory(state, replicas[node][at]);
     let reliefs = reliefs(&loads, &nodes, is_free_to_go, destinations);
     Some(reliefs.into_iter().filter_map(change).collect())
+}
+
+/// Returns the replicas on a node that belong to the `measured` services, which are sorted: as indexes of those, and by name.
+fn loaded<'a>(
+    state: &'a State,
+    node: &'a Name,
+    cpu: Cpu,
+    measured: &[&ServiceName],
+) -> (LoadedNode, Vec<&'a ReplicaId>) {
+    let (mut services, mut replicas, mut unmeasured) = (Vec::new(), Vec::new(), 0_u64);
+    for (replica, _) in state.placed.on_node(node.as_str()) {
+        if let Ok(service) = measured.binary_search(&&replica.service) {
+            services.push(service);
+            replicas.push(replica);
+        } else {
+            unmeasured = unmeasured.saturating_add(state.size_of(replica).map_or(0, |size| size.cpu.millis()));
+        }
+    }
+    (LoadedNode { cpu, services, unmeasured: Cpu::from_millis(unmeasured) }, replicas)
 }

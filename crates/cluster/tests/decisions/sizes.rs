@@ -115,8 +115,25 @@ fn only_replicas_with_a_chosen_cpu_leave_a_node_that_runs_short_of_it() {
     let moved: Vec<String> = world.state.placed.on_node("n2").map(|(replica, _)| replica.to_string()).collect();
     assert_eq!(moved, ["web/0"]);
     let events = format!("{:?}", world.state.events);
-    assert!(events.contains("n1 may run short of cpu: its replicas use 3900m ± 265m of 4"), "{events}");
+    assert!(
+        events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, with a standard deviation of 265m"),
+        "{events}"
+    );
     assert!(world.is_settled() && world.state.placed.get(&"web/0".parse().unwrap()).unwrap().ports.len() == 1);
+}
+
+#[test]
+fn replicas_that_were_not_measured_count_with_their_sizes_against_taking_more() {
+    let mut declared = spec(2, &[("web", auto(service("v1", 2)))]);
+    let mut world = crowded(&declared);
+    let mut new = service("v1", 1);
+    new.unit.cpu = Cpu::from_millis(3_200);
+    declared.services.insert(name("new"), new);
+    world.apply(&declared);
+    expect(&mut world, &[("web", 2.0)]);
+    assert_eq!(world.state.placed.on_node("n2").count(), 1);
+    expect(&mut world, &[("web", 2.0), ("new", 0.1)]);
+    assert_eq!(world.state.placed.on_node("n2").count(), 2);
 }
 
 #[test]

@@ -147,7 +147,7 @@ async fn pass(app: &App) -> Option<()> {
         }
     }
     let state = app.group.state().await;
-    let shortest = Millis::new(u64::from(*groups.keys().next()?) * 1_000);
+    let shortest = Millis::new(u64::from(*groups.keys().next().unwrap_or(&DAY)) * 1_000);
     let judged = blocking(move || {
         let (mut uses, mut loads) = (BTreeMap::new(), BTreeMap::new());
         for (day, services) in groups {
