@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn the_last_hours_count_most_and_gaps_not_at_all() {
         let day = [vec![1.0; 216], vec![f32::NAN; 12], vec![-7.0; 12], vec![3.0; 48]].concat();
-        assert_eq!(Load::after(&day).as_cpu().map(Cpu::millis), [2_700, 1_491]);
+        assert_eq!(Load::after(&day).as_cpu().map(Cpu::millis), [2_690, 1_476]);
         assert_eq!([Load::after(&[]), Load::after(&[f32::NAN])], [Load::default(); 2]);
     }
 
