@@ -282,8 +282,8 @@ impl Engine {
         })
     }
 
-    /// Returns the nodes that `replica` could move to without breaking a rule or giving up a wish: all others that would take it and give
-    /// it less than one point fewer than its present node. It makes no decision, so the placement must need no changes.
+    /// Returns the other nodes that `replica` could move to without breaking a rule or giving up a wish. The move may cost less than one
+    /// point, so the layout does not count. It makes no decision, so the placement must need no changes.
     pub fn equally_good_nodes(&mut self, replica: &ReplicaId) -> Vec<Name> {
         let mut state = self.state.take().unwrap_or_else(|| self.build());
         state.begin();

@@ -6,7 +6,7 @@
 
 use icefield_spec::Cpu;
 
-/// The number of parts of a day after one of which a measurement has 1/e of its weight in the mean.
+/// The decay rate of the mean, per day: a measurement that is three hours old has 1/e of its weight.
 const MEAN_PARTS: f64 = 8.0;
 /// The deviation that even the steadiest replica is expected to have, as a share of its mean.
 const LEAST_DEVIATION: f64 = 0.1;
@@ -76,7 +76,7 @@ pub struct LoadedNode {
     pub cpu: Cpu,
     /// The service of each replica, as an index of the loads.
     pub services: Vec<usize>,
-    /// The CPU that is reserved for further replicas, whose use is not known. It counts against taking more, and makes none leave.
+    /// The CPU that is reserved for further replicas, whose use is not known. It counts only when a replica would arrive.
     pub unmeasured: Cpu,
 }
 
@@ -118,7 +118,7 @@ pub struct Relief {
 
 /// Returns the moves that are worth a restart, the best first. They are alternatives: each is judged as if it were the only one.
 ///
-/// `loads` has that of one replica of each service. `may_move` and `destinations` get a node and the position of a replica on it;
+/// `loads` has the load of one replica of each service. `may_move` and `destinations` get a node and the position of a replica on it;
 /// `destinations` returns the other nodes that would take it, and is called at most 64 times.
 pub fn reliefs(
     loads: &[Load],

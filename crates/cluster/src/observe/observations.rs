@@ -56,7 +56,7 @@ pub struct Observations {
     /// True once no report has the names that replicas had before [`crate::state::NAMED`].
     has_new_names: bool,
     pub(super) watch: ServerObservations,
-    /// The use of CPU that the history expects.
+    /// The CPU that replicas are expected to use, as learned from the history.
     pub loads: super::ExpectedLoads,
 }
 

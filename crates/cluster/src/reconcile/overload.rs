@@ -40,13 +40,14 @@ fn may_move(service: &Service) -> bool {
     service.unit.auto_cpu().is_some() && super::sizes::can_move(service, &service.unit)
 }
 
-/// True if a replica waits for more memory. It moves for that alone, or the two kinds of moves could undo each other.
+/// True if a replica waits for more memory. Such a replica is not moved against overload, which could undo its move for memory.
 fn lacks_memory(state: &State, replica: &ReplicaId) -> bool {
     let wanted =
         state.services.get(&replica.service).and_then(|record| Some(record.wanted_size(record.target_unit()?)));
     wanted.zip(state.size_of(replica)).is_some_and(|(wanted, present)| present.memory < wanted.memory)
 }
 
+/// Returns the moves that are worth making, the best first; `None` if the day's moves are used up.
 fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalPlanner) -> Option<Vec<Change>> {
     let spec = state.spec.as_deref()?;
     let services: Vec<&ServiceName> = loads.by_service.keys().collect();
@@ -82,7 +83,7 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     Some(reliefs.into_iter().filter_map(change).collect())
 }
 
-/// Returns the replicas on a node that belong to the `measured` services, which are sorted: as indexes of those, and by name.
+/// Returns a node with its replicas of the `measured` services, and those replicas in the same order. `measured` must be sorted.
 fn loaded<'a>(
     state: &'a State,
     node: &'a Name,

@@ -48,8 +48,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     Some(explanation)
 }
 
-/// Returns the other nodes that would take a placed replica, and give it less than one point fewer than its own. Leaves `state`
-/// unchanged.
+/// Returns the other nodes that would take a placed replica at a loss of less than one point. Leaves `state` unchanged.
 pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Name>> {
     let group = Arc::clone(state.world.group_of(key)?);
     for rule in &group.hard {
@@ -65,7 +64,7 @@ pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Nam
     Some(names)
 }
 
-/// Returns the nodes besides `here` that would take one more replica of `group`, each after its points, sorted by name.
+/// Returns the nodes besides `here` that would take one more replica of `group`, with their points, sorted by name.
 fn others(state: &State, group: &Group, tie: Option<&Tie>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
     let mut nodes = group.candidates(state, true);
     nodes.retain(|node| Some(*node) != here && tie.is_none_or(|tie| tie.admits(state, *node)));
