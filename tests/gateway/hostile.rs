@@ -48,15 +48,17 @@ fn clients_that_fill_the_memory_are_evicted_and_the_others_stay_with_curl() {
     let gateway = Entrance::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
     let mut bystander = gateway.websocket();
-    // Together, these unfinished heads are 60 MB.
+    // Together, these unfinished heads are 60 MB. They stay until the first is cut off, because the gateway may be slow to read them.
     let flood = r#"import socket, sys, time
 host, port = sys.argv[1].split(":")
 held = []
 for _ in range(1000):
-    held.append(socket.create_connection((host, int(port)), 20, ("127.8.8.9", 0)))
+    held.append(socket.create_connection((host, int(port)), 40, ("127.8.8.9", 0)))
     try: held[-1].sendall(b"GET / HTTP/1.1\r\nX: " + b"x" * 60000)
     except OSError: pass
-    time.sleep(0.005)"#;
+    time.sleep(0.005)
+try: held[0].recv(1)
+except ConnectionResetError: pass"#;
     assert!(std::process::Command::new("python3").args(["-c", flood, &gateway.at("http")]).status().unwrap().success());
     assert_eq!(talk(&mut bystander, "still here\n", "\n"), "STILL HERE\n");
     wait_for("the warning", || environment.ok(["logs", "public"]).contains("are cut off, such as 127.8.8.9"));

@@ -11,10 +11,14 @@ use serde_json::Value;
 /// Runs a subcommand of `icefield-bench`, expects success and returns the figure.
 fn measure(arguments: &[&str]) -> Value {
     sharing::alone();
+    // While the disk writes what was just built, a server can wait seconds for its log.
+    assert!(Command::new("sync").status().unwrap().success());
     let mut command = Command::new(env!("CARGO_BIN_EXE_icefield-bench"));
     if arguments[0] == "abuse" {
         // Without optimisation, the freed memory that the leader's allocator keeps is as large as the growth that is allowed.
         command.env("MIMALLOC_PURGE_DELAY", "0");
+        // The real clients repeat nothing, so any stall of the disk would count as harm by the attackers.
+        command.env("TMPDIR", "/dev/shm");
     }
     let output = command.args(arguments).arg("--json").output().unwrap();
     let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

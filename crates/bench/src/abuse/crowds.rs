@@ -103,13 +103,11 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
     for number in 0..IDLE_HTTP2 {
         let bundle = bundle.clone();
         let closed = Arc::clone(&closed[0]);
-        // Twenty source addresses share the connections, as a few machines with many connections each would.
-        let from = Ipv4Addr::new(127, 66, 0, 1 + (number % 20) as u8);
-        crowd.spawn(stay(closed, move || idle_http2(from, server, bundle.clone())));
+        crowd.spawn(stay(closed, move || idle_http2(attacker(number), server, bundle.clone())));
     }
-    for _ in 0..IDLE_TCP {
+    for number in 0..IDLE_TCP {
         let closed = Arc::clone(&closed[1]);
-        crowd.spawn(stay(closed, move || idle_tcp(agent)));
+        crowd.spawn(stay(closed, move || idle_tcp(attacker(number), agent)));
     }
     let began = Instant::now();
     let over = Arc::new(AtomicBool::new(false));
@@ -195,17 +193,26 @@ async fn stay<F: Future<Output = Result<(), Ended>>>(closed: Arc<AtomicUsize>, c
     }
 }
 
-async fn idle_tcp(to: SocketAddr) -> Result<(), Ended> {
-    let mut stream = TcpStream::connect(to).await?;
-    stream.read_to_end(&mut Vec::new()).await?;
+/// Returns the source address of the attack with this number. Twenty addresses share the attacks, as a few machines with many connections
+/// each would. None is the address of the real clients: before a handshake ends, a listener has nothing else to tell them apart by.
+const fn attacker(number: usize) -> Ipv4Addr {
+    Ipv4Addr::new(127, 66, 0, 1 + (number % 20) as u8)
+}
+
+async fn connect(from: Ipv4Addr, to: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((from, 0).into())?;
+    socket.connect(to).await
+}
+
+async fn idle_tcp(from: Ipv4Addr, to: SocketAddr) -> Result<(), Ended> {
+    connect(from, to).await?.read_to_end(&mut Vec::new()).await?;
     Ok(())
 }
 
 async fn secure(from: Ipv4Addr, to: SocketAddr, bundle: &Bundle) -> Result<TlsStream<TcpStream>, Ended> {
-    let socket = TcpSocket::new_v4()?;
-    socket.bind((from, 0).into())?;
     let config = Arc::new(client_config(bundle, None, ExpectedPeer::Server));
-    Ok(TlsConnector::from(config).connect("server.icefield".try_into()?, socket.connect(to).await?).await?)
+    Ok(TlsConnector::from(config).connect("server.icefield".try_into()?, connect(from, to).await?).await?)
 }
 
 /// Opens an HTTP/2 connection and sends no request. The library answers the PINGs.
