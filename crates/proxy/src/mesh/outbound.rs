@@ -28,7 +28,7 @@ pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<So
 }
 
 /// Leads a connection to the replica or the replicas that `target` stands for.
-pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, mut socket: TcpStream, target: SocketAddrV4, slot: Slot) {
+pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target: SocketAddrV4, slot: Slot) {
     let caller = caller::identify(&proxy, &socket).await;
     if caller.is_none()
         && let Some(service) = proxy.table().mesh.service_at(target)
@@ -36,12 +36,20 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, mut socket: TcpStream, tar
         proxy.denials.add_stranger(service);
     }
     allow_pauses(&socket);
+    // Without the boxes, each connection would need room for both kinds.
     if proxy.table().mesh.is_balanced(target) == Some(true) {
         let role = Role::Outbound { caller: caller.map(|caller| caller.name.clone()), target };
-        return Box::pin(http::serve_plain(proxy, socket, slot, role)).await;
+        Box::pin(http::serve_plain(proxy, socket, slot, role)).await;
+    } else if let Some(caller) = caller {
+        Box::pin(serve_bytes(&proxy, socket, caller, target)).await;
+    } else {
+        reset(&socket);
     }
-    let Some(caller) = caller else { return reset(&socket) };
-    let Some((load, mut tunnel)) = Box::pin(connect(&proxy, &caller, target)).await else { return reset(&socket) };
+}
+
+/// Passes the bytes of a connection through a tunnel of its own.
+async fn serve_bytes(proxy: &Proxy, mut socket: TcpStream, caller: Arc<Identity>, target: SocketAddrV4) {
+    let Some((load, mut tunnel)) = Box::pin(connect(proxy, &caller, target)).await else { return reset(&socket) };
     // A long connection must not keep old certificates in memory.
     drop(caller);
     allow_pauses(&tunnel.get_ref().0.socket);
