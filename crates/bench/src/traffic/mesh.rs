@@ -2,6 +2,7 @@
 //! the second one passes on bytes.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -20,6 +21,11 @@ use crate::{Common, Failure};
 
 /// The address that stands for the service.
 const TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 128, 0, 1), 12_000);
+/// The time for which the latency of one way is measured at a stretch. A machine's noise comes in spells of seconds, and would decide the
+/// p99 of longer turns.
+const TURN: Duration = Duration::from_millis(250);
+/// The length of the full load on 1,000 connections. A proxy takes up to half of it to open a tunnel for each.
+const BUSY_SECONDS: u32 = 60;
 
 #[derive(Debug, Serialize)]
 pub(super) struct MeshComparison {
@@ -39,7 +45,7 @@ struct Way {
     most: f64,
     /// The memory of the caller's and of the service's proxy with 1,000 open connections that take turns.
     memory_mib: Vec<f64>,
-    /// The same while each of the connections has a request in flight all the time.
+    /// The most memory while each of the connections has a request in flight all the time.
     busy_memory_mib: Vec<f64>,
 }
 
@@ -52,42 +58,33 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         ("haproxy", (Ipv4Addr::LOCALHOST, 8_000).into(), &peer),
     ];
     let mut results: BTreeMap<&str, Vec<[f64; 4]>> = BTreeMap::new();
-    for (name, address, proxies) in (0..rounds).flat_map(|_| ways) {
-        let (mut visitor, before) = (Visitor::new(address), cpu_seconds(proxies));
-        let times: Vec<f64> = stand.within(CLIENT, || {
-            let start = Instant::now();
-            visitor.repeat(Duration::from_millis(1), || start.elapsed() < each).into_iter().collect()
-        })?;
-        let cores = (cpu_seconds(proxies) - before) / each.as_secs_f64();
-        let most = h2load(&stand, &format!("--h1 -c 64 -D {} http://{address}/", each.as_secs()))? / each.as_secs_f64();
-        results.entry(name).or_default().push([
-            quantile(times.clone(), 0.5),
-            quantile(times, 0.99),
-            cores,
-            most.round(),
-        ]);
+    for _ in 0..rounds {
+        let before = ways.map(|(.., proxies)| cpu_seconds(proxies));
+        let times = stand.within(CLIENT, || latencies(ways.map(|(_, address, _)| address), each))?;
+        let after = ways.map(|(.., proxies)| cpu_seconds(proxies));
+        for (at, ((name, address, _), times)) in ways.into_iter().zip(times).enumerate() {
+            let answered = h2load(&stand, &format!("--h1 -c 64 -D {} http://{address}/", each.as_secs()))?;
+            results.entry(name).or_default().push([
+                quantile(times.clone(), 0.5),
+                quantile(times, 0.99),
+                (after[at] - before[at]) / each.as_secs_f64(),
+                (answered / each.as_secs_f64()).round(),
+            ]);
+        }
     }
     let mut all = BTreeMap::new();
     for (name, address, proxies) in ways {
         let [p50_ms, p99_ms, cores, most] =
             std::array::from_fn(|at| quantile(results[name].iter().map(|one| one[at]), 0.5));
-        let memory = || proxies.iter().map(|pid| memory_mib(*pid).round()).collect();
         let memory_mib = stand.within(CLIENT, || {
             let mut visitors = Vec::from_iter((0..1_000).map(|_| Visitor::new(address)));
             // The buffers of a connection are all touched only after many requests.
             for _ in 0..10 {
                 visitors.iter_mut().try_for_each(Visitor::get)?;
             }
-            Ok(memory())
+            Ok(memory_of(proxies))
         })?;
-        let busy_memory_mib = std::thread::scope(|scope| {
-            let measuring = scope.spawn(|| {
-                std::thread::sleep(Duration::from_secs(3));
-                memory()
-            });
-            h2load(&stand, &format!("--h1 -c 1000 -D 4 http://{address}/"))
-                .map(|_| measuring.join().unwrap_or_default())
-        })?;
+        let busy_memory_mib = busy_memory_mib(&stand, address, proxies)?;
         all.insert(name, Way { p50_ms, p99_ms, cores, most, memory_mib, busy_memory_mib });
     }
     let (own, peer) = (&all["icefield"], &all["haproxy"]);
@@ -103,6 +100,43 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         missed: goals.into_iter().filter_map(|(goal, is_met)| (!is_met).then_some(goal)).collect(),
         ways: all,
     })
+}
+
+/// Sends 1,000 requests a second to each address for the time `each`, in short turns. Returns their times in milliseconds.
+fn latencies<const N: usize>(addresses: [SocketAddr; N], each: Duration) -> io::Result<[Vec<f64>; N]> {
+    let (mut visitors, mut times) = (addresses.map(Visitor::new), addresses.map(|_| Vec::new()));
+    for turn in 0..each.div_duration_f64(TURN) as usize {
+        // The order changes, so that no way always follows the same other one.
+        for at in (0..N).map(|at| if turn % 2 == 0 { at } else { N - 1 - at }) {
+            let start = Instant::now();
+            for time in visitors[at].repeat(Duration::from_millis(1), || start.elapsed() < TURN) {
+                times[at].push(time?);
+            }
+        }
+    }
+    Ok(times)
+}
+
+/// Keeps 1,000 connections busy, and returns the most memory that each of the proxies has meanwhile.
+fn busy_memory_mib(stand: &Stand, address: SocketAddr, proxies: &[u32]) -> Result<Vec<f64>, Failure> {
+    if proxies.is_empty() {
+        return Ok(Vec::new());
+    }
+    std::thread::scope(|scope| {
+        let measuring = scope.spawn(|| {
+            (0..BUSY_SECONDS).fold(memory_of(proxies), |most, _| {
+                std::thread::sleep(Duration::from_secs(1));
+                most.into_iter().zip(memory_of(proxies)).map(|(most, now)| most.max(now)).collect()
+            })
+        });
+        h2load(stand, &format!("--h1 -c 1000 -D {BUSY_SECONDS} http://{address}/"))?;
+        measuring.join().map_err(|_| "the memory could not be measured".into())
+    })
+}
+
+/// Returns the memory of each of the proxies, in MiB with one decimal place.
+fn memory_of(proxies: &[u32]) -> Vec<f64> {
+    proxies.iter().map(|pid| (memory_mib(*pid) * 10.0).round() / 10.0).collect()
 }
 
 /// Starts both pairs with the same certificates, and returns their processes.
