@@ -118,21 +118,24 @@ pub struct Relief {
 
 /// Returns the moves that are worth a restart, the best first. They are alternatives: each is judged as if it were the only one.
 ///
-/// `loads` has the load of one replica of each service. `may_move` and `destinations` get a node and the position of a replica on it;
-/// `destinations` returns the other nodes that would take it, and is called at most 64 times.
+/// `loads` has the load of one replica of each service. Both functions get a node and the position of a replica on it. `move_cost` returns
+/// `None` if it must stay, and otherwise points, each of which takes a minute and a half a day off the gain. `destinations` returns the
+/// other nodes that would take it, and is called at most 64 times.
 pub fn reliefs(
     loads: &[Load],
     nodes: &[LoadedNode],
-    may_move: impl Fn(usize, usize) -> bool,
+    move_cost: impl Fn(usize, usize) -> Option<u32>,
     mut destinations: impl FnMut(usize, usize) -> Vec<usize>,
 ) -> Vec<Relief> {
     let totals: Vec<Load> = nodes.iter().map(|node| node.load(loads)).collect();
     let costs: Vec<f64> = totals.iter().zip(nodes).map(|(total, node)| total.cost(node.cores())).collect();
     let mut candidates = Vec::new();
     for (from, node) in nodes.iter().enumerate().filter(|(from, _)| costs[*from] > LEAST_GAIN) {
-        for (replica, service) in node.services.iter().enumerate().filter(|(replica, _)| may_move(from, *replica)) {
+        for (replica, service) in node.services.iter().enumerate() {
+            let Some(points) = move_cost(from, replica) else { continue };
             let count = node.count(*service);
             let gain = costs[from] - totals[from].with(loads[*service], (count, count - 1)).cost(node.cores());
+            let gain = gain - LEAST_GAIN * f64::from(points);
             candidates.push(Relief { from, replica, to: from, load: totals[from], gain });
         }
     }
@@ -179,7 +182,7 @@ mod tests {
         let node = |services: &&[usize]| LoadedNode::new(Cpu::from_millis(4_000), services.to_vec());
         let nodes: Vec<LoadedNode> = nodes.iter().map(node).collect();
         let others = |from, _| (0..nodes.len()).filter(|to| *to != from).collect();
-        let relief = *reliefs(loads, &nodes, |_, _| true, others).first()?;
+        let relief = *reliefs(loads, &nodes, |_, _| Some(0), others).first()?;
         Some((nodes[relief.from].services[relief.replica], relief.to))
     }
 
@@ -222,7 +225,7 @@ mod tests {
                 let loaded = |services: &Vec<usize>| LoadedNode::new(Cpu::from_millis(4_000), services.clone());
                 let loaded: Vec<LoadedNode> = nodes.iter().map(loaded).collect();
                 let others = |from, _| (0..loaded.len()).filter(|to| *to != from).collect();
-                let Some(relief) = reliefs(&loads, &loaded, |_, _| true, others).first().copied() else { break };
+                let Some(relief) = reliefs(&loads, &loaded, |_, _| Some(0), others).first().copied() else { break };
                 let service = nodes[relief.from].remove(relief.replica);
                 nodes[relief.to].push(service);
                 prop_assert!(moves < 100);

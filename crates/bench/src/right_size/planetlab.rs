@@ -207,7 +207,7 @@ impl SizedFleet {
         let with_room = |from: usize, at: usize| {
             (0..nodes.len()).filter(|to| *to != from && rooms[*to] >= self.granted[self.nodes[from][at]]).collect()
         };
-        let Some(best) = reliefs(loads, &nodes, |_, _| true, with_room).first().copied() else { return false };
+        let Some(best) = reliefs(loads, &nodes, |_, _| Some(0), with_room).first().copied() else { return false };
         let machine = self.nodes[best.from].remove(best.replica);
         self.nodes[best.to].push(machine);
         self.grow();

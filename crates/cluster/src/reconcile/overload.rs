@@ -36,8 +36,10 @@ pub(super) fn moved_by(command: &Command) -> Option<(ReplicaId, Name)> {
     Some((replica.clone(), to.node.clone()))
 }
 
-fn may_move(service: &Service) -> bool {
-    service.unit.auto_cpu().is_some() && super::sizes::can_move(service, &service.unit)
+/// Returns the points that a move of one of the replicas costs; `None` if they do not move against overload.
+fn move_cost(service: &Service) -> Option<u32> {
+    let may_move = service.unit.auto_cpu().is_some() && super::sizes::can_move(service, &service.unit);
+    may_move.then_some(service.rules.move_cost.unwrap_or(0))
 }
 
 /// True if a replica waits for more memory. Such a replica is not moved against overload, which could undo its move for memory.
@@ -51,9 +53,9 @@ fn lacks_memory(state: &State, replica: &ReplicaId) -> bool {
 fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalPlanner) -> Option<Vec<Change>> {
     let spec = state.spec.as_deref()?;
     let services: Vec<&ServiceName> = loads.by_service.keys().collect();
-    let movable: Vec<bool> = services.iter().map(|name| spec.services.get(*name).is_some_and(may_move)).collect();
+    let costs: Vec<Option<u32>> = services.iter().map(|name| spec.services.get(*name).and_then(move_cost)).collect();
     let placed = |service: usize| state.placed.placement().service(services[service].as_str());
-    let movable_replicas = (0..services.len()).filter(|service| movable[*service]).flat_map(placed).count();
+    let movable_replicas = (0..services.len()).filter(|service| costs[*service].is_some()).flat_map(placed).count();
     if loads.moves() >= most_moves(movable_replicas) {
         return None;
     }
@@ -77,9 +79,9 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
         Some(Change { replica, kind: ChangeKind::Move { from, to }, reason })
     };
     let loads: Vec<Load> = loads.by_service.values().copied().collect();
-    let is_free_to_go =
-        |node: usize, at: usize| movable[nodes[node].services[at]] && !lacks_memory(state, replicas[node][at]);
-    let reliefs = reliefs(&loads, &nodes, is_free_to_go, destinations);
+    let cost =
+        |node: usize, at: usize| costs[nodes[node].services[at]].filter(|_| !lacks_memory(state, replicas[node][at]));
+    let reliefs = reliefs(&loads, &nodes, cost, destinations);
     Some(reliefs.into_iter().filter_map(change).collect())
 }
 

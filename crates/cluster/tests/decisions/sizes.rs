@@ -147,6 +147,18 @@ fn no_replica_gives_up_a_wish_to_relieve_its_node() {
 }
 
 #[test]
+fn a_replica_whose_move_costs_more_leaves_only_a_node_in_more_danger() {
+    let mut web = auto(service("v1", 2));
+    web.rules.move_cost = Some(1_000);
+    let mut world = crowded(&spec(2, &[("web", web)]));
+    let moved_at = |cores| {
+        expect(&mut world, &[("web", cores)]);
+        world.state.placed.on_node("n2").count()
+    };
+    assert_eq!([2.0, 2.5].map(moved_at), [0, 1]);
+}
+
+#[test]
 fn one_replica_in_five_moves_in_a_day_and_one_at_a_time() {
     let mut web = auto(service("v1", 10));
     web.unit.cpu = Cpu::from_millis(100);
