@@ -44,7 +44,8 @@ pub(super) fn kilobyte(listen: &str) -> String {
 
 /// Returns a configuration of HAProxy with one thread.
 pub(super) fn haproxy(sections: &str) -> String {
-    let timeouts = "timeout connect 2s\ntimeout client 60s\ntimeout server 60s";
+    // With a wait of two seconds for a connection, it gives up on most of 1,000 handshakes that begin at once.
+    let timeouts = "timeout connect 60s\ntimeout client 60s\ntimeout server 60s";
     format!("global\nnbthread 1\nmaxconn 4096\ndefaults\nmode http\nhttp-reuse always\n{timeouts}\n{sections}\n")
 }
 
