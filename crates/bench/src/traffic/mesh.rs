@@ -21,7 +21,7 @@ use crate::{Common, Failure};
 
 /// The address that stands for the service.
 const TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 128, 0, 1), 12_000);
-/// The time for which the latency of one way is measured at a stretch. A machine's noise comes in spells of seconds, and would decide the
+/// The time for which the latency of one way is measured at a stretch. A machine's noise comes in spells of seconds, and can decide the
 /// p99 of longer turns.
 const TURN: Duration = Duration::from_millis(250);
 /// The length of the full load on 1,000 connections. A proxy takes up to half of it to open a tunnel for each.
@@ -106,7 +106,7 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
 fn latencies<const N: usize>(addresses: [SocketAddr; N], each: Duration) -> io::Result<[Vec<f64>; N]> {
     let (mut visitors, mut times) = (addresses.map(Visitor::new), addresses.map(|_| Vec::new()));
     for turn in 0..each.div_duration_f64(TURN) as usize {
-        // The order changes, so that no way always follows the same other one.
+        // The order is reversed each time, so that a drift of the machine's speed favours no way.
         for at in (0..N).map(|at| if turn % 2 == 0 { at } else { N - 1 - at }) {
             let start = Instant::now();
             for time in visitors[at].repeat(Duration::from_millis(1), || start.elapsed() < TURN) {
