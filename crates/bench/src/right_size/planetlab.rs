@@ -10,6 +10,8 @@ use icefield_sizing::overload::{Load, LoadedNode, most_moves, reliefs};
 use icefield_sizing::size::{self, FleetDay};
 use icefield_sizing::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use serde::Serialize;
 
 use crate::Failure;
@@ -19,16 +21,27 @@ const NODE: u64 = 3_000;
 /// The values of a day, and those between two decisions of the leader.
 const DAY: usize = 288;
 const PASS: usize = 6;
+/// The number of random subsets of the machines, and the share of them in each. They show how much of a result is chance.
+const SUBSETS: (u64, f64) = (50, 0.9);
+/// The names of the two rules that the goal compares.
+const OURS: &str = "icefield";
+const PEER: &str = "vpa, first fit";
 
 /// The cores of each machine during one day, by its name.
 type MachinesDay = BTreeMap<String, Vec<f32>>;
 
+/// The totals of each rule, by its name.
+type RuleTotals = BTreeMap<&'static str, Totals>;
+
 /// The results over a set of pairs of days.
 #[derive(Debug, Serialize)]
 pub(super) struct PairResults {
-    /// "all", or "consecutive" ones.
     pairs: &'static str,
-    rules: BTreeMap<&'static str, Totals>,
+    runs: usize,
+    /// The runs in which Icefield needed a tenth fewer nodes than the peer, and was overloaded no more of the time.
+    goal_met: usize,
+    /// The totals of all runs.
+    rules: RuleTotals,
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize)]
@@ -59,20 +72,44 @@ pub(super) fn measure(folder: &Path) -> Result<Vec<PairResults>, Failure> {
     let pairs: Vec<Pair> =
         (0..days.len()).flat_map(|second| (0..second).map(move |first| (first, second))).map(pair).collect();
     let pairs: Vec<Pair> = pairs.into_iter().filter(|pair| !pair.learned.is_empty()).collect();
-    let outcomes: Vec<_> = pairs.iter().map(|pair| (pair.days, pair.run(margin(&pairs, pair.days.1)))).collect();
-    let results = ["all", "consecutive"].into_iter().filter(|_| !pairs.is_empty()).map(|pairs| {
-        let mut rules: BTreeMap<&str, Totals> = BTreeMap::new();
-        let chosen = outcomes.iter().filter(|((first, second), _)| pairs == "all" || first + 1 == *second);
-        for (rule, day) in chosen.flat_map(|(_, outcome)| outcome) {
-            let sum = rules.entry(rule).or_default();
-            let overloaded = sum.overloaded_percent * sum.nodes as f64 + day.overloaded_percent * day.nodes as f64;
-            sum.nodes += day.nodes;
-            (sum.overloaded_percent, sum.moved_percent) =
-                (overloaded / sum.nodes as f64, sum.moved_percent.max(day.moved_percent));
-        }
-        PairResults { pairs, rules }
-    });
-    Ok(results.collect())
+    if pairs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let margins: Vec<f32> = (0..days.len()).map(|judged| margin(&pairs, judged)).collect();
+    let run = |pair: &Pair| pair.run(margins[pair.days.1]);
+    let consecutive = || pairs.iter().filter(|pair| pair.days.0 + 1 == pair.days.1);
+    let of_subset = |seed| {
+        let mut random = SmallRng::seed_from_u64(seed);
+        sum(consecutive().map(|pair| run(&pair.subset(&mut random))))
+    };
+    Ok(vec![
+        PairResults::new("all", vec![sum(pairs.iter().map(run))]),
+        PairResults::new("consecutive", vec![sum(consecutive().map(run))]),
+        PairResults::new("consecutive, with random subsets of the machines", (0..SUBSETS.0).map(of_subset).collect()),
+    ])
+}
+
+impl PairResults {
+    fn new(pairs: &'static str, runs: Vec<RuleTotals>) -> Self {
+        let meets_goal = |run: &&RuleTotals| {
+            run.get(OURS).zip(run.get(PEER)).is_some_and(|(ours, peer)| {
+                10 * ours.nodes <= 9 * peer.nodes && ours.overloaded_percent <= peer.overloaded_percent
+            })
+        };
+        Self { pairs, runs: runs.len(), goal_met: runs.iter().filter(meets_goal).count(), rules: sum(runs) }
+    }
+}
+
+fn sum(outcomes: impl IntoIterator<Item = RuleTotals>) -> RuleTotals {
+    let mut sums = RuleTotals::new();
+    for (rule, own) in outcomes.into_iter().flatten().filter(|(_, own)| own.nodes > 0) {
+        let sum = sums.entry(rule).or_default();
+        let overloaded = sum.overloaded_percent * sum.nodes as f64 + own.overloaded_percent * own.nodes as f64;
+        sum.nodes += own.nodes;
+        sum.overloaded_percent = overloaded / sum.nodes as f64;
+        sum.moved_percent = sum.moved_percent.max(own.moved_percent);
+    }
+    sums
 }
 
 fn read(folder: &Path) -> Result<Vec<MachinesDay>, Failure> {
@@ -104,6 +141,12 @@ fn margin(pairs: &[Pair], judged: usize) -> f32 {
 }
 
 impl Pair {
+    fn subset(&self, random: &mut SmallRng) -> Self {
+        let kept = self.learned.iter().zip(&self.judged).filter(|_| random.gen_bool(SUBSETS.1));
+        let (learned, judged) = kept.map(|(learned, judged)| (learned.clone(), judged.clone())).unzip();
+        Self { days: self.days, learned, judged }
+    }
+
     fn vertical(&self) -> Vec<u64> {
         self.learned.iter().map(|day| (vertical_proposal(day).unwrap_or(0.0) * 1e3).max(25.0).ceil() as u64).collect()
     }
@@ -117,16 +160,16 @@ impl Pair {
         self.first_shares().iter().map(|share| size::proposed_cpu(share.unwrap_or(0.0), margin, 0.0).millis()).collect()
     }
 
-    fn run(&self, margin: f32) -> [(&'static str, Totals); 5] {
+    fn run(&self, margin: f32) -> RuleTotals {
         let fixed =
             |nodes: Vec<Vec<usize>>| self.totals(&nodes, (0..DAY).map(|time| self.overloaded(&nodes, time)).sum(), 0);
-        [
+        RuleTotals::from([
             ("as asked", fixed(first_fit(&vec![1_000; self.learned.len()]))),
-            ("vpa, first fit", fixed(first_fit(&self.vertical()))),
+            (PEER, fixed(first_fit(&self.vertical()))),
             ("vpa, spread", fixed(spread(&self.vertical()))),
             ("icefield, no changes", fixed(spread(&self.sizes(margin)))),
-            ("icefield", self.adapt(margin)),
-        ]
+            (OURS, self.adapt(margin)),
+        ])
     }
 
     fn overloaded(&self, nodes: &[Vec<usize>], time: usize) -> usize {
@@ -237,4 +280,18 @@ fn first_fit(sizes: &[u64]) -> Vec<Vec<usize>> {
 /// Spreads the machines evenly over as many nodes as the first fit needs.
 fn spread(sizes: &[u64]) -> Vec<Vec<usize>> {
     pack(sizes, first_fit(sizes).len(), |room, _| (0..room.len()).max_by_key(|node| room[*node]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_goal_needs_both_figures_and_overload_is_weighted_by_nodes() {
+        let totals = |nodes, overloaded_percent| Totals { nodes, overloaded_percent, moved_percent: 0.0 };
+        let run = |(nodes, overloaded)| RuleTotals::from([(OURS, totals(nodes, overloaded)), (PEER, totals(100, 1.0))]);
+        let results = PairResults::new("all", [(90, 1.0), (91, 0.0), (19, 2.0), (0, f64::NAN)].map(run).into());
+        assert_eq!((results.runs, results.goal_met, results.rules[OURS].nodes), (4, 1, 200));
+        assert!((results.rules[OURS].overloaded_percent - 0.64).abs() < 1e-9);
+    }
 }
