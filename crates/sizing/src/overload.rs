@@ -1,18 +1,24 @@
 //! The chance that a node runs short of CPU, and the moves that lower it.
 //!
 //! Sizes come from the last day, and replicas grow only into free room. So a node can be within its reservations and still be overloaded.
-//! Here its use is a random variable, with the mean and the variance that its replicas have lately had. Replicas of one service rise and
-//! fall together; different services count as independent.
+//! Here its use is a random variable, with the mean, the variance and the skew that its replicas have lately had. Replicas of one service
+//! rise and fall together; different services count as independent.
 
 use icefield_spec::Cpu;
 
-/// The decay rate of the mean, per day: a measurement that is three hours old has 1/e of its weight.
-const MEAN_PARTS: f64 = 8.0;
+/// The decay rates of the moving averages, per day: a measurement has 1/e of its weight after half an hour, two hours or eight.
+const MEAN_RATES: [f64; 3] = [48.0, 12.0, 3.0];
+/// The decay rate of their errors. Peaks are rare, so these need most of a day.
+const ERROR_RATE: f64 = 2.0;
+/// The preference for the better average: one whose errors have 7 % more variance gets half the weight.
+const PREFERENCE: i32 = 10;
+/// The share of the time in which any replica, however quiet it was, is expected to keep one more core busy.
+const SURPRISE: f64 = 0.001;
 /// The deviation that even the steadiest replica is expected to have, as a share of its mean.
 const LEAST_DEVIATION: f64 = 0.1;
 /// The most cores of a replica that are believed.
 const MOST_CORES: f32 = 1_000.0;
-/// The slope of the logistic distribution that stands in for the normal one. Measured use has the longer tail of the logistic one.
+/// The slope of the logistic distribution that stands in for the normal one. Its longer tail allows for errors of the estimates.
 const SLOPE: f64 = 1.9;
 /// The least gain of a move, as a share of one node's time: a minute and a half of overload in a day.
 const LEAST_GAIN: f64 = 0.001;
@@ -20,6 +26,8 @@ const LEAST_GAIN: f64 = 0.001;
 const CANDIDATES: usize = 64;
 /// The number of replicas for each of which one may move in a day.
 const REPLICAS_PER_MOVE: usize = 5;
+/// The percentage of a node's CPU that its replicas do not grow into.
+const HEADROOM: u64 = 10;
 
 /// The CPU that a replica, or all replicas of a node, are expected to use next.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -27,24 +35,49 @@ pub struct Load {
     /// In cores.
     mean: f64,
     variance: f64,
+    /// The third central moment. It is large if the variance comes from few high peaks.
+    third_moment: f64,
 }
 
 impl Load {
     /// Estimates it from the cores in the even intervals of the last day, oldest first. NaN and negative values are not measured.
+    ///
+    /// A use that drifts needs a short average, and one with peaks a long one. So several are combined by how well they have predicted.
     pub fn after(day: &[f32]) -> Self {
-        let average = |parts: f64, of: &dyn Fn(f64) -> f64| {
-            let (decay, mut sum, mut weight) = ((-parts / day.len() as f64).exp(), 0.0, 0.0);
-            for cores in day {
-                (sum, weight) = (sum * decay, weight * decay);
-                if *cores >= 0.0 {
-                    (sum, weight) = (sum + of(cores.min(MOST_CORES).into()), weight + 1.0);
-                }
-            }
-            if weight > 0.0 { sum / weight } else { 0.0 }
+        let estimates = MEAN_RATES.map(|rate| Self::smoothed(day, rate));
+        let least = estimates.iter().map(|estimate| estimate.variance).fold(f64::INFINITY, f64::min);
+        let weights = estimates.map(|estimate| ((least + 1e-12) / (estimate.variance + 1e-12)).powi(PREFERENCE));
+        let combined = |of: fn(&Self) -> f64| {
+            estimates.iter().zip(weights).map(|(estimate, weight)| of(estimate) * weight).sum::<f64>()
+                / weights.iter().sum::<f64>()
         };
-        let mean = average(MEAN_PARTS, &|cores| cores);
-        // Peaks are rare, so the variance needs the whole day.
-        Self { mean, variance: average(1.0, &|cores| (cores - mean).powi(2)) + (LEAST_DEVIATION * mean).powi(2) }
+        let mean = combined(|estimate| estimate.mean);
+        Self {
+            mean,
+            variance: combined(|estimate| estimate.variance) + (LEAST_DEVIATION * mean).powi(2),
+            third_moment: combined(|estimate| estimate.third_moment).max(0.0),
+        }
+    }
+
+    /// Returns the moving average with this decay `rate`, and the moments of the errors with which it has predicted each next value.
+    fn smoothed(day: &[f32], rate: f64) -> Self {
+        let [mean_decay, error_decay] = [rate, ERROR_RATE].map(|rate| (-rate / day.len() as f64).exp());
+        let (mut load, mut mean_weight, mut error_weight) = (Self::default(), 0.0, 0.0);
+        for cores in day {
+            (mean_weight, error_weight) = (mean_weight * mean_decay, error_weight * error_decay);
+            if *cores >= 0.0 {
+                let error = f64::from(cores.min(MOST_CORES)) - load.mean;
+                // Nothing has predicted the first value.
+                if mean_weight > 0.0 {
+                    error_weight += 1.0;
+                    load.variance += (error.powi(2) - load.variance) / error_weight;
+                    load.third_moment += (error.powi(3) - load.third_moment) / error_weight;
+                }
+                mean_weight += 1.0;
+                load.mean += error / mean_weight;
+            }
+        }
+        load
     }
 
     /// Returns the mean and the standard deviation.
@@ -55,16 +88,24 @@ impl Load {
     /// Returns the load of a node after the number of replicas with the load `each` has changed there.
     fn with(self, each: Self, (before, after): (usize, usize)) -> Self {
         let (before, after) = (before as f64, after as f64);
+        let more = |power: i32| after.powi(power) - before.powi(power);
+        // Surprises are independent even within a service. Their height is one core, so they add the same to both moments.
+        let surprises = more(1) * SURPRISE;
         Self {
-            mean: self.mean + (after - before) * each.mean,
-            variance: (self.variance + (after * after - before * before) * each.variance).max(0.0),
+            mean: self.mean + more(1) * each.mean,
+            variance: (self.variance + more(2) * each.variance + surprises).max(0.0),
+            third_moment: (self.third_moment + more(3) * each.third_moment + surprises).max(0.0),
         }
     }
 
     /// Returns the cost of this load on so many `cores`. While it is small, it is the share of the time with overload. Unlike that share
     /// it keeps growing, so that an overloaded node is no free place for more.
     fn cost(self, cores: f64) -> f64 {
-        let excess = SLOPE * (self.mean - cores) / self.variance.sqrt().max(1e-6);
+        let deviation = self.variance.sqrt().max(1e-6);
+        let (score, skew) = ((cores - self.mean) / deviation, (self.third_moment / deviation.powi(3)).clamp(0.01, 2.0));
+        // The normal score of a gamma distribution with this skew (Wilson and Hilferty, 1931). Below the mean, it stays linear.
+        let normal = if score > 0.0 { 6.0 / skew * ((1.0 + skew * score / 2.0).cbrt() - 1.0) } else { score };
+        let excess = -SLOPE * (normal + skew / 6.0);
         excess.max(0.0) + (-excess.abs()).exp().ln_1p()
     }
 }
@@ -166,6 +207,13 @@ pub fn most_moves(replicas: usize) -> usize {
     (replicas / REPLICAS_PER_MOVE).max(replicas.min(1))
 }
 
+/// Returns the part of the `free` CPU of a node that its replicas may grow into. `total` is all of its CPU.
+///
+/// A tenth stays free for replicas that arrive. Otherwise growth fills all nodes, and no replica can leave an overloaded one.
+pub const fn room_to_grow(total: Cpu, free: Cpu) -> Cpu {
+    Cpu::from_millis(free.millis().saturating_sub(total.millis().saturating_mul(HEADROOM) / 100))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -189,8 +237,29 @@ mod tests {
     #[test]
     fn the_last_hours_count_most_and_gaps_not_at_all() {
         let day = [vec![1.0; 216], vec![f32::NAN; 12], vec![-7.0; 12], vec![3.0; 48]].concat();
-        assert_eq!(Load::after(&day).as_cpu().map(Cpu::millis), [2_690, 1_476]);
+        assert_eq!(Load::after(&day).as_cpu().map(Cpu::millis), [3_000, 342]);
         assert_eq!([Load::after(&[]), Load::after(&[f32::NAN])], [Load::default(); 2]);
+    }
+
+    #[test]
+    fn a_drift_is_followed_and_a_peak_is_not() {
+        let drifting: Vec<f32> = (0..288).map(|at| at as f32 / 287.0).collect();
+        let peaked: Vec<f32> = (1..=288).map(|at| if at % 4 == 0 { 2.0 } else { 0.0 }).collect();
+        let [drifting, peaked] = [drifting, peaked].map(|day| Load::after(&day));
+        assert!(drifting.mean > 0.97 && (0.5..0.56).contains(&peaked.mean), "{drifting:?} {peaked:?}");
+    }
+
+    #[test]
+    fn rare_high_peaks_cost_more_than_even_swings_of_the_same_variance() {
+        let (even, peaked) = (between(0.1, 0.9), Load::after(&[0.3, 0.3, 1.3, 0.3, 0.3].repeat(58)));
+        assert!((peaked.mean - even.mean).abs() < 0.02 && (peaked.variance / even.variance - 1.0).abs() < 0.1);
+        assert!(peaked.cost(2.5) > 10.0 * even.cost(2.5));
+    }
+
+    #[test]
+    fn quiet_replicas_of_one_service_add_a_little_risk_each() {
+        let deviation = |count| Load::default().with(Load::after(&[0.0; 288]), (0, count)).as_cpu()[1].millis();
+        assert_eq!([1, 100].map(deviation), [32, 316]);
     }
 
     #[test]

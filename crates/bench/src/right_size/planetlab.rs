@@ -6,7 +6,7 @@ use std::io::read_to_string;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use icefield_sizing::overload::{Load, LoadedNode, most_moves, reliefs};
+use icefield_sizing::overload::{Load, LoadedNode, most_moves, reliefs, room_to_grow};
 use icefield_sizing::size::{self, FleetDay};
 use icefield_sizing::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
@@ -235,7 +235,8 @@ impl SizedFleet {
     fn grow(&mut self) {
         for (node, machines) in self.nodes.iter().enumerate() {
             for machine in machines {
-                if self.wanted[*machine] - self.granted[*machine] <= self.room(node) {
+                let room = room_to_grow(Cpu::from_millis(NODE), Cpu::from_millis(self.room(node)));
+                if self.wanted[*machine] - self.granted[*machine] <= room.millis() {
                     self.granted[*machine] = self.wanted[*machine];
                 }
             }

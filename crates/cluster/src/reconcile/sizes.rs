@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{SizeReason, StateVersion};
 use icefield_placement::ReplicaId;
+use icefield_sizing::overload::room_to_grow;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
 use super::incremental_planner::IncrementalPlanner;
@@ -43,8 +44,9 @@ pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) ->
 
 /// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with room for them.
 ///
-/// A replica grows only into free room of its node and its quota. Replicas that have to restart for it, or to move, do so by the rules of a
-/// rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so `overload` decides about moves for it.
+/// A replica grows only into free room of its node and its quota; see also [`room_to_grow`]. Replicas that have to restart for it, or to
+/// move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
+/// `overload` decides about moves for it.
 pub(super) fn due(
     state: &State,
     seen: &Observations,
@@ -115,7 +117,7 @@ impl GrantRound<'_> {
         let mut restarts = None;
         for (index, node, unit) in state.waiting_for_size(name) {
             let replica = ReplicaId::new(name.clone(), index);
-            let room = self.nodes.entry(node.clone()).or_insert_with(|| self.planner.room_on(node));
+            let room = self.nodes.entry(node.clone()).or_insert_with(|| room_on(state, self.planner, node));
             let from = record.size_of(index, unit);
             let allowed = within(from, record.wanted_size(unit), *quota);
             let to = within(from, allowed, *room);
@@ -138,6 +140,12 @@ impl GrantRound<'_> {
             grants.entry(name.clone()).or_default().push((index, to));
         }
     }
+}
+
+/// Returns the room that the replicas of a node may grow into.
+fn room_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
+    let (free, declared) = (planner.room_on(node), state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str())));
+    Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(declared.machine.cpu, free.cpu)), ..free }
 }
 
 /// Returns `to`, except for the resources whose growth is more than `room`.

@@ -115,6 +115,13 @@ impl State {
         })
     }
 
+    /// True if a placed replica of the service does not have the wanted memory.
+    pub fn waits_for_memory(&self, service: &ServiceName) -> bool {
+        let Some(record) = self.services.get(service) else { return false };
+        self.waiting_for_size(service)
+            .any(|(index, _, unit)| record.size_of(index, unit).memory != record.wanted_size(unit).memory)
+    }
+
     /// Carries out the changes that the declarations allow, and that no other change has overtaken.
     pub(super) fn resize(&mut self, at: Timestamp, changes: Vec<SizeChange>) -> Effect {
         let (mut events, mut effect) = (EventBatch::new(at), Effect::Nothing);

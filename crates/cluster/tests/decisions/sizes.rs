@@ -64,9 +64,12 @@ fn expect(world: &mut World, cores: &[(&str, f32)]) {
 fn replicas_grow_in_place_as_far_as_there_is_room() {
     let mut world = World::settled(&spec(1, &[("web", auto(service("v1", 3)))]));
     world.count_anew();
-    want(&mut world, "web", size(1_700, 128));
+    want(&mut world, "web", size(1_300, 128));
+    assert!(world.state.waits_for_memory(&name("web")));
     world.run(3_000);
-    assert_eq!(sizes(&world), [size(500, 128), size(1_700, 128), size(1_700, 128)]);
+    // The third would fit, but only into the tenth of the node that stays free.
+    assert_eq!(sizes(&world), [size(500, 128), size(1_300, 128), size(1_300, 128)]);
+    assert!(!world.state.waits_for_memory(&name("web")));
     assert_eq!(world.status().services[0].size.as_ref().unwrap().waiting, 1);
     want(&mut world, "web", size(1_000, 32));
     world.run(3_000);
@@ -116,7 +119,7 @@ fn only_replicas_with_a_chosen_cpu_leave_a_node_that_runs_short_of_it() {
     assert_eq!(moved, ["web/0"]);
     let events = format!("{:?}", world.state.events);
     assert!(
-        events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, with a standard deviation of 265m"),
+        events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, with a standard deviation of 276m"),
         "{events}"
     );
     assert!(world.is_settled() && world.state.placed.get(&"web/0".parse().unwrap()).unwrap().ports.len() == 1);

@@ -103,8 +103,8 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
         let used = *frame.rows.get(&Subject::Service(name).key())?.columns.get("memory_max")?.first()?;
         let from = state.services.get(name)?.wanted_size(unit);
         let to = unit.nearest_size(Size { memory: size::memory_near_limit(used, from.memory)?, ..from });
-        // Replicas that wait have another limit.
-        let is_due = to != from && state.waiting_for_size(name).next().is_none();
+        // Replicas that wait for memory have another limit.
+        let is_due = to != from && !state.waits_for_memory(name);
         is_due.then(|| SizeChange {
             service: name.clone(),
             from,
