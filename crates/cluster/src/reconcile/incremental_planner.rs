@@ -131,12 +131,12 @@ impl IncrementalPlanner {
         changes
     }
 
-    /// Returns moves of `replicas` to nodes that have room for the sizes that their services want. The state must have been solved
+    /// Returns moves of `replicas` to nodes that have room for the memory that their services want. The state must have been solved
     /// before.
-    pub(super) fn with_wanted_sizes(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+    pub(super) fn with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut replicas = replicas.clone();
         let changes = loop {
-            let changes = self.place_with_wanted_sizes(state, &replicas);
+            let changes = self.place_with_wanted_memory(state, &replicas);
             // A replica that finds no node stays where it is, so its room is not free for the others.
             let placed: BTreeSet<&ReplicaId> = changes.iter().map(|change| &change.replica).collect();
             if replicas.extract_if(.., |replica| !placed.contains(replica)).count() == 0 || replicas.is_empty() {
@@ -164,13 +164,15 @@ impl IncrementalPlanner {
         changes.iter().filter_map(as_move).collect()
     }
 
-    /// Returns the changes if `replicas` were placed anew with the sizes that their services want. The engine stays as it was.
-    fn place_with_wanted_sizes(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+    /// Returns the changes if `replicas` were placed anew with the memory that their services want. The engine stays as it was.
+    fn place_with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
         for replica in replicas {
             let Some(record) = state.services.get(&replica.service) else { continue };
             if let Some(sizes) = &mut records.entry(&replica.service).or_insert_with(|| record.clone()).sizes {
-                sizes.granted.insert(replica.index, sizes.wanted);
+                // CPU is no limit, so the lack of it must not keep a replica from the memory that it needs.
+                let cpu = state.size_of(replica).map_or(sizes.wanted.cpu, |present| present.cpu);
+                sizes.granted.insert(replica.index, Size { cpu, ..sizes.wanted });
             }
             self.engine.set_replica(replica.clone(), None);
         }

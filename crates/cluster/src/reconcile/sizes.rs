@@ -79,7 +79,7 @@ pub(super) fn due(
         return None;
     }
     moves.update((state.version, seen.health().suspects.clone(), cramped.clone()), || {
-        planner.with_wanted_sizes(state, &cramped)
+        planner.with_wanted_memory(state, &cramped)
     });
     moves.step(state, seen, planner, usize::MAX, now)
 }

@@ -91,6 +91,18 @@ fn a_replica_leaves_a_full_node_for_memory_but_not_for_cpu_and_never_its_neighbo
 }
 
 #[test]
+fn a_replica_that_waits_for_more_cpu_than_any_node_has_still_moves_for_memory() {
+    let mut other = service("v1", 6);
+    other.unit.memory = size(0, 1_024).memory;
+    let mut declared = spec(2, &[("web", auto(service("v1", 1))), ("other", other)]);
+    declared.nodes.get_mut("n2").unwrap().machine.cpu = Cpu::from_millis(1_000);
+    let mut world = crowded(&declared);
+    want(&mut world, "web", size(2_000, 4_096));
+    world.until(5_000, |world| sizes(world) == [size(500, 4_096)]);
+    assert_eq!(world.node_of("web/0"), Some(name("n2")));
+}
+
+#[test]
 fn the_room_of_a_replica_that_fits_nowhere_else_draws_no_other() {
     let sized = |mut service: Service, node: &str, mebibytes| {
         service.rules.prefer = vec![Prefer { label: "node".into(), value: node.into(), weight: 5 }];

@@ -205,6 +205,8 @@ fn judge(
 fn change(state: &State, name: &ServiceName, known: &MeasuredUse) -> Option<SizeChange> {
     let record = state.services.get(name)?;
     let unit = record.target_unit()?;
+    // Without replicas the measured day only gets shorter, and its last values would decide.
+    state.placed.placement().service(name.as_str()).next()?;
     let (from, day) = (record.wanted_size(unit), day_of(unit));
     // The use of the next revision is not known yet.
     let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();
