@@ -14,6 +14,8 @@ const ERROR_RATE: f64 = 2.0;
 const PREFERENCE: i32 = 10;
 /// The share of the time in which any replica, however quiet it was, is expected to keep one more core busy.
 const SURPRISE: f64 = 0.001;
+/// The cores of a node below which such a surprise shrinks with it. Otherwise idle replicas would flee from small nodes.
+const SMALL_NODE: f64 = 3.0;
 /// The deviation that even the steadiest replica is expected to have, as a share of its mean.
 const LEAST_DEVIATION: f64 = 0.1;
 /// The most cores of a replica that are believed.
@@ -37,6 +39,8 @@ pub struct Load {
     variance: f64,
     /// The third central moment. It is large if the variance comes from few high peaks.
     third_moment: f64,
+    /// The number of replicas that a node's load is the sum of.
+    replicas: f64,
 }
 
 impl Load {
@@ -56,6 +60,7 @@ impl Load {
             mean,
             variance: combined(|estimate| estimate.variance) + (LEAST_DEVIATION * mean).powi(2),
             third_moment: combined(|estimate| estimate.third_moment).max(0.0),
+            replicas: 0.0,
         }
     }
 
@@ -89,20 +94,22 @@ impl Load {
     fn with(self, each: Self, (before, after): (usize, usize)) -> Self {
         let (before, after) = (before as f64, after as f64);
         let more = |power: i32| after.powi(power) - before.powi(power);
-        // Surprises are independent even within a service. Their height is one core, so they add the same to both moments.
-        let surprises = more(1) * SURPRISE;
         Self {
             mean: self.mean + more(1) * each.mean,
-            variance: (self.variance + more(2) * each.variance + surprises).max(0.0),
-            third_moment: (self.third_moment + more(3) * each.third_moment + surprises).max(0.0),
+            variance: (self.variance + more(2) * each.variance).max(0.0),
+            third_moment: (self.third_moment + more(3) * each.third_moment).max(0.0),
+            replicas: self.replicas + more(1),
         }
     }
 
     /// Returns the cost of this load on so many `cores`. While it is small, it is the share of the time with overload. Unlike that share
     /// it keeps growing, so that an overloaded node is no free place for more.
     fn cost(self, cores: f64) -> f64 {
-        let deviation = self.variance.sqrt().max(1e-6);
-        let (score, skew) = ((cores - self.mean) / deviation, (self.third_moment / deviation.powi(3)).clamp(0.01, 2.0));
+        // Surprises are independent even within a service.
+        let surprises = |power: i32| self.replicas * SURPRISE * (cores / SMALL_NODE).clamp(0.0, 1.0).powi(power);
+        let deviation = (self.variance + surprises(2)).sqrt().max(1e-6);
+        let skew = ((self.third_moment + surprises(3)) / deviation.powi(3)).clamp(0.01, 2.0);
+        let score = (cores - self.mean) / deviation;
         // The normal score of a gamma distribution with this skew (Wilson and Hilferty, 1931). Below the mean, it stays linear.
         let normal = if score > 0.0 { 6.0 / skew * ((1.0 + skew * score / 2.0).cbrt() - 1.0) } else { score };
         let excess = -SLOPE * (normal + skew / 6.0);
@@ -257,9 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn quiet_replicas_of_one_service_add_a_little_risk_each() {
-        let deviation = |count| Load::default().with(Load::after(&[0.0; 288]), (0, count)).as_cpu()[1].millis();
-        assert_eq!([1, 100].map(deviation), [32, 316]);
+    fn idle_replicas_count_on_a_busy_node_but_flee_from_no_small_one() {
+        let loads = [between(0.0, 0.0), between(3.0, 3.0)];
+        let cost = |cpu, services| LoadedNode::new(Cpu::from_millis(cpu), services).load(&loads).cost(cpu as f64 / 1e3);
+        assert!(cost(4_000, [vec![0; 30], vec![1]].concat()) > 2.0 * cost(4_000, vec![1]));
+        assert!(cost(150, vec![0; 8]) < LEAST_GAIN / 100.0);
     }
 
     #[test]

@@ -131,7 +131,7 @@ fn only_replicas_with_a_chosen_cpu_leave_a_node_that_runs_short_of_it() {
     assert_eq!(moved, ["web/0"]);
     let events = format!("{:?}", world.state.events);
     assert!(
-        events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, with a standard deviation of 276m"),
+        events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, with a standard deviation of 265m"),
         "{events}"
     );
     assert!(world.is_settled() && world.state.placed.get(&"web/0".parse().unwrap()).unwrap().ports.len() == 1);
