@@ -114,15 +114,19 @@ impl GrantRound<'_> {
         let mut unlimited = Size { cpu: Cpu::from_millis(u64::MAX), memory: Bytes::new(u64::MAX) };
         let quota = quota.map_or(&mut unlimited, |(namespace, left)| self.quotas.entry(namespace).or_insert(left));
         let is_rolling = record.rollout.is_under_way() && !record.rollout.rests();
+        let was_killed = record.sizes.as_ref().is_some_and(|sizes| sizes.killed.is_some());
         let mut restarts = None;
         for (index, node, unit) in state.waiting_for_size(name) {
             let replica = ReplicaId::new(name.clone(), index);
             let room = self.nodes.entry(node.clone()).or_insert_with(|| room_on(state, self.planner, node));
-            let from = record.size_of(index, unit);
-            let allowed = within(from, record.wanted_size(unit), *quota);
-            let to = within(from, allowed, *room);
+            let (from, wanted) = (record.size_of(index, unit), record.wanted_size(unit));
+            let allowed = within(from, wanted, *quota);
+            let mut to = within(from, allowed, *room);
             if to.memory != allowed.memory && can_move(service, unit) {
                 self.cramped.insert(replica.clone());
+            }
+            if was_killed && to.memory < wanted.memory {
+                to.memory = with_free_memory(from.memory, room.memory.min(quota.memory));
             }
             if to == from {
                 continue;
@@ -158,6 +162,12 @@ fn within(from: Size, to: Size, room: Size) -> Size {
             from.memory
         },
     }
+}
+
+/// Adds the whole mebibytes that are `free` to `memory`, if that is an eighth more. Less is not worth a restart.
+const fn with_free_memory(memory: Bytes, free: Bytes) -> Bytes {
+    let more = free.get() >> 20 << 20;
+    if more >= memory.get() / 8 { Bytes::new(memory.get() + more) } else { memory }
 }
 
 /// Takes the growth between two sizes from `room`. What a replica gives up counts from the next decision on.

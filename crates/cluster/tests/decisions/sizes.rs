@@ -199,6 +199,17 @@ fn growth_ends_at_the_quota() {
 }
 
 #[test]
+fn after_a_kill_a_replica_gets_the_memory_that_is_left_even_if_it_wants_more() {
+    let mut declared = spec(2, &[("web", Service { namespace: Some(name("shop")), ..auto(service("v1", 2)) })]);
+    declared.namespaces.insert(name("shop"), Quota { memory: Some(Bytes::new(220 << 20)), ..Quota::default() });
+    let mut world = World::settled(&declared);
+    let own = world.node_of("web/0").unwrap();
+    world.agents.get_mut(&own).unwrap().killed = vec![("web/0".parse().unwrap(), size(0, 64).memory)];
+    world.run(3_000);
+    assert_eq!(sizes(&world), [size(500, 92), size(500, 128)]);
+}
+
+#[test]
 fn a_kill_doubles_the_memory_once_and_only_its_own_node_is_believed() {
     let mut world = World::settled(&spec(2, &[("web", auto(service("v1", 1)))]));
     let own = world.node_of("web/0").unwrap();
