@@ -10,11 +10,11 @@ use icefield_spec::Cpu;
 const MEAN_RATES: [f64; 3] = [48.0, 12.0, 3.0];
 /// The decay rate of their errors. Peaks are rare, so these need most of a day.
 const ERROR_RATE: f64 = 2.0;
-/// The preference for the better average: one whose errors have 7 % more variance gets half the weight.
+/// The exponent in the weights of the averages. With it, one whose errors have 7 % more variance gets half the weight.
 const PREFERENCE: i32 = 10;
 /// The share of the time in which any replica, however quiet it was, is expected to keep one more core busy.
 const SURPRISE: f64 = 0.001;
-/// The cores of a node below which such a surprise shrinks with it. Otherwise idle replicas would flee from small nodes.
+/// The cores of a node below which such a peak is smaller in proportion. Otherwise idle replicas would be moved off small nodes.
 const SMALL_NODE: f64 = 3.0;
 /// The deviation that even the steadiest replica is expected to have, as a share of its mean.
 const LEAST_DEVIATION: f64 = 0.1;
@@ -39,7 +39,7 @@ pub struct Load {
     variance: f64,
     /// The third central moment. It is large if the variance comes from few high peaks.
     third_moment: f64,
-    /// The number of replicas that a node's load is the sum of.
+    /// The number of replicas in a node's load; 0 in the estimate for one replica.
     replicas: f64,
 }
 

@@ -164,7 +164,7 @@ fn within(from: Size, to: Size, room: Size) -> Size {
     }
 }
 
-/// Adds the whole mebibytes that are `free` to `memory`, if that is an eighth more. Less is not worth a restart.
+/// Adds the whole mebibytes that are `free` to `memory`, if they are at least an eighth of it. Less is not worth a restart.
 const fn with_free_memory(memory: Bytes, free: Bytes) -> Bytes {
     let more = free.get() >> 20 << 20;
     if more >= memory.get() / 8 { Bytes::new(memory.get() + more) } else { memory }
