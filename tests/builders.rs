@@ -32,7 +32,7 @@ impl Builder {
             keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(at(key));
             assert!(keygen.status().unwrap().success());
         }
-        let port = icefield_lab::reserve_port_of(address.parse().unwrap()).unwrap().port();
+        let port = icefield_lab::reserve_port().unwrap().port();
         let store = environment.path("store");
         let settings = format!(
             "store = local?store={}&state={}&log={}\n{NIX}",

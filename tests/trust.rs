@@ -109,7 +109,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     cluster.add_server("s2");
     let url = cluster.url("s1");
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
-    let agent = icefield_lab::reserve_port_of([127, 77, 0, 1].into()).unwrap().to_string();
+    let agent = format!("127.77.0.1:{}", icefield_lab::reserve_port().unwrap().port());
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &agent]);
     wait_for_node(&cluster, "n1", &url);
     for server in ["s1", "s2"] {

@@ -31,7 +31,7 @@ pub use guests::{TestKernel, write_busybox_root};
 pub use hosts::Hosts;
 pub use images::{TestImage, TestRegistry};
 pub use machine::{Machine, Program};
-pub use ports::{reserve_port, reserve_port_of};
+pub use ports::reserve_port;
 pub use script::write_script;
 
 /// A stand-in for NixOS that builds images, for `nixpkgs =` of a base.

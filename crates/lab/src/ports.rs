@@ -1,5 +1,5 @@
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
 
@@ -9,31 +9,22 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, soc
 /// The sockets that hold the reserved ports.
 static RESERVED: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
-/// Reserves a TCP port of 127.0.0.1 until this process ends, and returns its address. See [`reserve_port_of`].
-///
-/// # Errors
-/// No port or no file descriptor is left.
-pub fn reserve_port() -> io::Result<SocketAddr> {
-    reserve_port_of(Ipv4Addr::LOCALHOST.into())
-}
-
-/// Reserves a TCP port of `host` until this process ends, and returns its address. This is for a server whose address must
-/// be known before it starts, or that starts more than once.
+/// Reserves a TCP port on all IPv4 addresses of this machine until this process ends, and returns its address at 127.0.0.1.
+/// This is for a server whose port must be known before it starts, or that starts more than once.
 ///
 /// The port stays bound to a socket that does not listen. So the kernel gives it neither to a connection nor to a program
 /// that asks for port 0, and refuses connections while no server runs. A server can listen there with `SO_REUSEADDR`, which
 /// nearly all set.
 ///
 /// # Errors
-/// `host` is not an address of this machine, or no port or no file descriptor is left.
-pub fn reserve_port_of(host: IpAddr) -> io::Result<SocketAddr> {
-    let family = if host.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+/// No port or no file descriptor is left.
+pub fn reserve_port() -> io::Result<SocketAddr> {
+    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     set_socket_reuseaddr(&socket, true)?;
-    bind(&socket, &SocketAddr::new(host, 0))?;
-    let address = getsockname(&socket)?.try_into()?;
+    bind(&socket, &SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
+    let bound = SocketAddr::try_from(getsockname(&socket)?)?;
     RESERVED.lock().unwrap_or_else(PoisonError::into_inner).push(socket);
-    Ok(address)
+    Ok((Ipv4Addr::LOCALHOST, bound.port()).into())
 }
 
 #[cfg(test)]
@@ -44,13 +35,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserved_port_is_given_to_nobody_else() {
-        let reserved: BTreeSet<SocketAddr> = (0..100).map(|_| reserve_port().unwrap()).collect();
+    fn a_reserved_port_is_given_to_nobody_else_at_any_address() {
+        let reserved: BTreeSet<u16> = (0..100).map(|_| reserve_port().unwrap().port()).collect();
         assert_eq!(reserved.len(), 100);
-        // If the ports were only free, about 70 of these would get one of them.
-        for _ in 0..5_000 {
-            let other = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-            assert!(!reserved.contains(&other), "{other}");
+        for host in ["127.0.0.1", "127.77.0.1"] {
+            // If the ports were only free, about 70 of these would get one of them.
+            for _ in 0..5_000 {
+                let other = TcpListener::bind((host, 0)).unwrap().local_addr().unwrap();
+                assert!(!reserved.contains(&other.port()), "{other}");
+            }
         }
     }
 

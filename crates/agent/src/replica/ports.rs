@@ -87,7 +87,7 @@ mod tests {
     use std::thread;
     use std::time::{Duration, Instant};
 
-    use icefield_lab::{reserve_port, reserve_port_of};
+    use icefield_lab::reserve_port;
 
     use super::*;
 
@@ -95,7 +95,7 @@ mod tests {
     fn a_listener_is_noticed_and_its_end_too() {
         for (listen, ask) in [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.1"), ("127.0.0.1", "no-such-host")] {
             // Once the listener has ended, no other test may get the port.
-            let port = reserve_port_of(Ipv4Addr::UNSPECIFIED.into()).unwrap().port();
+            let port = reserve_port().unwrap().port();
             let listener = TcpListener::bind((listen, port)).unwrap();
             let ports = BTreeMap::from([(Name::new("http").unwrap(), port)]);
             assert_eq!(
