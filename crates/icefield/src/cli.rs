@@ -1,5 +1,3 @@
-use std::ffi::OsString;
-
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::args::ClusterArgs;
@@ -176,13 +174,6 @@ pub(crate) enum Command {
     Proxy(commands::proxy::ProxyArgs),
 }
 
-/// Parses the arguments after the name of one command without defining all others, which would cost a process about 1 MiB for as long as
-/// it runs. Returns `None` if they are wrong or ask for help: the complete parser answers then.
-pub(crate) fn parse_alone<A: clap::Args>(arguments: impl Iterator<Item = OsString>) -> Option<A> {
-    let command = without_empty_variables(A::augment_args(clap::Command::new("icefield").no_binary_name(true)));
-    A::from_arg_matches_mut(&mut command.try_get_matches_from(arguments).ok()?).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,16 +181,6 @@ mod tests {
     #[test]
     fn the_definitions_agree_with_each_other() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn an_agent_gets_the_same_arguments_without_the_other_commands() {
-        let line =
-            ["icefield", "agent", "--node=n1", "--data=/d", "--address=h", "--server=http://a,http://b", "--no-peers"];
-        let Command::Agent(complete) = Cli::parse_from(line).command else { panic!("not an agent") };
-        let alone = |line: &[&str]| parse_alone::<commands::agent::AgentArgs>(line.iter().map(Into::into));
-        assert_eq!(format!("{:?}", alone(&line[2..]).unwrap()), format!("{complete:?}"));
-        assert!(alone(&line[3..]).is_none() && alone(&["--help"]).is_none());
     }
 
     /// A heading applies to all options that are declared after it, so those of builds with Nix come last.

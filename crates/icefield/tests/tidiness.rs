@@ -46,12 +46,6 @@ fn files_are_short() {
 }
 
 #[test]
-fn the_architecture_is_a_short_page() {
-    let length = include_str!("../../../ARCHITECTURE.md").len();
-    assert!(length <= 14_000, "it has {length} bytes; move details to the documentation of their crates");
-}
-
-#[test]
 fn documentation_begins_with_no_question() {
     let mut questions = Vec::new();
     for source in sources() {

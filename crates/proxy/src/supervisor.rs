@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use icefield_spec::{Gateway, Mesh, ProxyConfig};
+use icefield_spec::{Gateway, ProxyConfig};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -132,10 +132,6 @@ impl Supervisor {
     fn start(&self, program: &str) -> io::Result<Worker> {
         let (channel, theirs) = handover::channel()?;
         let mut command = Command::new(program);
-        if self.listeners.iter().any(|listener| listener.name == Mesh::NAME) {
-            // Every node has this worker, so it must stay small. The allocator returns free pages after 10 ms instead of a second.
-            command.env("MIMALLOC_PURGE_DELAY", "10");
-        }
         let process = command.arg0("icefield").args(&self.arguments).stdin(theirs).kill_on_drop(true).spawn()?;
         // The command holds the worker's end of the channel, which would hide that the worker has ended.
         drop(command);

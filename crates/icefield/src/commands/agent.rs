@@ -215,7 +215,6 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     runtime.block_on(async {
         let fail = |error: AgentError| CommandError::caused_by("the agent cannot go on", &error);
         let mut agent = Agent::start(config).await.map_err(fail)?;
-        tokio::spawn(crate::startup_code::release_later());
         let how = tokio::select! {
             how = shutdown_signal() => how,
             error = agent.failed() => return Err(fail(error)),

@@ -44,7 +44,6 @@ mod saved_plan;
 mod selection;
 mod source;
 mod ssh_keys;
-mod startup_code;
 mod status_follower;
 mod time_argument;
 mod token_argument;
@@ -56,15 +55,11 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use icefield_worker::{TemplateWorker, template_worker_main};
 
-use crate::cli::{Cli, parse_alone};
+use crate::cli::Cli;
 use crate::command_error::CommandError;
 
-/// The allocator. A leader of thousands of agents allocates and frees memory all the time; the system's allocator does twice
-/// the work for that, and returns less memory.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() -> ExitCode {
+/// Runs the command line of this process, and returns its exit code.
+pub fn main() -> ExitCode {
     // Every replica's process has a shim beside it, so a shim starts before anything that would cost memory. So does a template
     // worker: every replica with templates gets one.
     let mut arguments = std::env::args_os().skip(1);
@@ -75,16 +70,6 @@ fn main() -> ExitCode {
         }
         Some(first) if first == *icefield_push::Sandbox::ENTRY => {
             return finish(Err(icefield_push::enter_sandbox(arguments).into()));
-        }
-        Some(first) if first == *"agent" => {
-            if let Some(arguments) = parse_alone(arguments) {
-                return finish(commands::agent::run(arguments));
-            }
-        }
-        Some(first) if first == *"proxy" => {
-            if let Some(arguments) = parse_alone(arguments) {
-                return finish(commands::proxy::run(arguments));
-            }
         }
         _ => {}
     }
