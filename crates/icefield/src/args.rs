@@ -1,3 +1,5 @@
+//! Options that several commands share.
+
 use std::path::PathBuf;
 
 use clap::Args;
@@ -5,22 +7,22 @@ use icefield_spec::DeclarationName;
 
 /// The option that names the cluster to talk to.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct ClusterArgs {
+pub struct ClusterArgs {
     /// The URL of a server; may be given several times. Without it, the command uses the dev cluster that runs here, else the
     /// cluster that you are logged in to.
     #[arg(long, global = true, env = "ICEFIELD_SERVER", value_delimiter = ',', value_name = "URL")]
-    pub(crate) server: Vec<String>,
+    pub server: Vec<String>,
 }
 
 /// A source file and the variables passed into it.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct SourceArgs {
+pub struct SourceArgs {
     /// A .star file, a folder with icefield.star, or a spec as JSON (`icefield check --json` prints one).
     #[arg(value_name = "FILE", default_value = ".")]
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// Set the value that var("NAME") has in the file; may be given several times.
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE")]
-    pub(crate) define: Vec<String>,
+    pub define: Vec<String>,
 }
 
 /// The option that names one of a cluster's declarations.
@@ -34,10 +36,10 @@ pub(crate) struct DeclarationArgs {
 
 /// The option for JSON output of commands that only read.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct JsonArgs {
+pub struct JsonArgs {
     /// Print JSON with stable field names; `schema` is the version of the format.
     #[arg(long)]
-    pub(crate) json: bool,
+    pub json: bool,
 }
 
 /// The option to accept a possibly outdated answer.

@@ -20,6 +20,7 @@ use crate::environment::without_empty_variables;
 /// 4 it goes on but is no longer followed (`apply` and `dev --detach`); 130 Ctrl-C.
 #[derive(Debug, Parser)]
 #[command(name = "icefield", version, verbatim_doc_comment, max_term_width = 110)]
+#[command(subcommands = crate::addon::placeholders())]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,

@@ -9,7 +9,7 @@ use crate::paint::style;
 
 /// The error of a command: what happened, its causes, and what to do next. All other errors are converted to it.
 #[derive(Debug)]
-pub(crate) struct CommandError {
+pub struct CommandError {
     /// The message; empty if the error has been shown already.
     message: String,
     /// The causes, a line each.
@@ -22,17 +22,17 @@ pub(crate) struct CommandError {
 
 impl CommandError {
     /// Creates an error with a message and exit code 1.
-    pub(crate) fn new(message: impl Into<String>) -> Self {
+    pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), causes: Vec::new(), hints: Vec::new(), code: 1 }
     }
 
     /// Creates an error that prints nothing, because everything has been said.
-    pub(crate) fn silent() -> Self {
+    pub fn silent() -> Self {
         Self::new("")
     }
 
     /// Creates an error with a message, and adds `cause` with everything that led to it.
-    pub(crate) fn caused_by(message: impl Into<String>, cause: &dyn Error) -> Self {
+    pub fn caused_by(message: impl Into<String>, cause: &dyn Error) -> Self {
         let mut error = Self::new(message);
         let mut next = Some(cause);
         while let Some(cause) = next {
@@ -47,19 +47,19 @@ impl CommandError {
     }
 
     /// Adds a cause.
-    pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
+    pub fn cause(mut self, cause: impl Into<String>) -> Self {
         self.causes.push(cause.into());
         self
     }
 
     /// Adds a hint on what to do next.
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
         self
     }
 
     /// Sets an exit code other than 1.
-    pub(crate) fn code(mut self, code: u8) -> Self {
+    pub fn code(mut self, code: u8) -> Self {
         self.code = code;
         self
     }

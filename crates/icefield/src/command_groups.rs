@@ -13,7 +13,6 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
         &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build"],
     ),
     ("Deploy from git, team by team", &["git", "follow", "declaration"]),
-    ("Simulate quantum circuits", &["quantum"]),
     (
         "Set up machines",
         &[
@@ -33,6 +32,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("Administer a cluster", &["token", "security", "audit", "backup", "restore", "recover", "ca"]),
+    ("Add-ons (separate programs)", &["kubernetes", "nomad", "quantum"]),
 ];
 
 /// Makes the help of the whole program list its commands in groups.

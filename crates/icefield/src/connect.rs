@@ -1,3 +1,5 @@
+//! Clients of the cluster that a command is for.
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +15,7 @@ use crate::login_file::LoginFile;
 use crate::{dev, output, render};
 
 /// A wait of zero: the server answers at once with the present state.
-pub(crate) const NO_WAIT: Duration = Duration::ZERO;
+pub const NO_WAIT: Duration = Duration::ZERO;
 
 /// The connections of a user to the servers. Each request has its own, because `icefield logs` reads several logs by turns. In a
 /// shared connection, those that wait would leave no room for the others.
@@ -27,7 +29,7 @@ pub(crate) const USER_HTTP: HttpOptions = HttpOptions {
 
 /// Returns a client of the cluster that the options name; else of the running dev cluster; else of the cluster that this user
 /// is logged in to; `None` if there is none.
-pub(crate) fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
+pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
     if !cluster.server.is_empty() {
         return client_for(&cluster.server).map(Some);
     }
@@ -38,7 +40,7 @@ pub(crate) fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError
 }
 
 /// Returns the client that [`find`] returns, or an error if there is none.
-pub(crate) fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
+pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     find(cluster)?.ok_or_else(|| {
         CommandError::new("no cluster is running here, and you are logged in to none")
             .hint("`icefield dev FILE` starts one here; `icefield login URL` is for one elsewhere, or --server URL with ICEFIELD_TOKEN")
@@ -53,7 +55,7 @@ pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
 }
 
 /// Returns the time by the clock of this machine.
-pub(crate) fn now() -> Timestamp {
+pub fn now() -> Timestamp {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::EPOCH + now.into()
 }
@@ -157,7 +159,7 @@ pub(crate) fn checked(url: &str) -> Result<String, CommandError> {
 }
 
 /// Creates the runtime of a command: one thread is enough for a client.
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     // An agent measures its node every ten seconds, which is just when an unused thread would end by default.
     let keep_alive = std::time::Duration::from_secs(15);
     let runtime = tokio::runtime::Builder::new_current_thread().thread_keep_alive(keep_alive).enable_all().build();

@@ -2,8 +2,12 @@
 //!
 //! Each subcommand is a file of `commands`; `dev` runs a whole cluster on this machine; `render` turns answers of the API into
 //! text. Libraries print nothing and read no environment variables: all of that happens here.
+//!
+//! The public items are what add-ons need to behave like built-in commands; see [`addon`]. They are released together with the
+//! add-ons in this repository, and are not a stable interface.
 
-mod args;
+pub mod addon;
+pub mod args;
 mod artefacts;
 mod build_view;
 mod builders;
@@ -13,7 +17,7 @@ mod clock_arguments;
 mod command_error;
 mod command_groups;
 mod commands;
-mod connect;
+pub mod connect;
 mod daemon;
 mod dev;
 mod dropped_files;
@@ -31,7 +35,7 @@ mod log_order;
 mod login_file;
 mod open_files;
 mod outage;
-mod output;
+pub mod output;
 mod own_files;
 mod packages;
 mod paint;
@@ -39,7 +43,7 @@ mod platform;
 mod pool_image;
 mod progress;
 mod push;
-mod render;
+pub mod render;
 mod saved_plan;
 mod selection;
 mod source;
@@ -56,7 +60,7 @@ use clap::error::ErrorKind;
 use icefield_worker::{TemplateWorker, template_worker_main};
 
 use crate::cli::Cli;
-use crate::command_error::CommandError;
+pub use crate::command_error::CommandError;
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
@@ -73,19 +77,20 @@ pub fn main() -> ExitCode {
         }
         _ => {}
     }
+    if let Err(error) = addon::dispatch() {
+        return finish(Err(error));
+    }
     match Cli::from_process() {
         Ok(cli) => finish(cli.run()),
-        Err(error) => {
-            let _ = error.print();
-            // Clap would exit with 2, which here means "there are changes" (see `icefield plan`).
-            let is_answer = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-            exit_code(if is_answer { 0 } else { 1 })
-        }
+        Err(error) => finish_parsing(&error),
     }
 }
 
-/// Returns a path of this binary, to start other parts of it as processes. It is valid as long as this process runs.
+/// Returns a path of the `icefield` binary, to start other parts of it as processes. It is valid as long as this process runs.
 fn own_binary() -> OsString {
+    if let Some(core) = addon::CORE_BINARY.get() {
+        return core.into();
+    }
     match std::env::current_exe() {
         Ok(path) if path.exists() => path.into(),
         // The file was replaced, for example by an upgrade. This link still leads to the running binary. `/proc/self` would not
@@ -109,6 +114,16 @@ fn finish(result: Result<u8, CommandError>) -> ExitCode {
             output::report(&error);
             ExitCode::from(error.exit_code())
         }
+    }
+}
+
+/// Prints a usage error, the help or the version.
+fn finish_parsing(error: &clap::Error) -> ExitCode {
+    let _ = error.print();
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ExitCode::SUCCESS,
+        // Clap would exit with 2, which here means "there are changes" (see `icefield plan`).
+        _ => ExitCode::FAILURE,
     }
 }
 

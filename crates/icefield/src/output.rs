@@ -1,4 +1,4 @@
-//! The output of commands. Nothing in it can control a terminal; see [`crate::paint`].
+//! The output of commands. Nothing in it can control a terminal; see the module `paint`.
 
 use std::io::{IsTerminal as _, Write};
 
@@ -8,17 +8,17 @@ use crate::command_error::CommandError;
 use crate::paint::{escaped_json, safe_for_terminal, safe_program_line};
 
 /// Writes text for people to standard output.
-pub(crate) fn print(text: &str) -> Result<(), CommandError> {
+pub fn print(text: &str) -> Result<(), CommandError> {
     write(safe_for_terminal(text).as_bytes())
 }
 
 /// Writes `text` and a line end to standard output.
-pub(crate) fn line(text: &str) -> Result<(), CommandError> {
+pub fn line(text: &str) -> Result<(), CommandError> {
     print(&format!("{text}\n"))
 }
 
 /// Writes `value` to standard output as indented JSON.
-pub(crate) fn json(value: &impl Serialize) -> Result<(), CommandError> {
+pub fn json(value: &impl Serialize) -> Result<(), CommandError> {
     json_text(&serde_json::to_string_pretty(value).map_err(unwritable)?)
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn json_text(text: &str) -> Result<(), CommandError> {
 }
 
 /// Writes a file or a script to standard output: unchanged to a file or a pipe, as text for people to a terminal.
-pub(crate) fn content(text: &str) -> Result<(), CommandError> {
+pub fn content(text: &str) -> Result<(), CommandError> {
     if std::io::stdout().is_terminal() { print(text) } else { write(text.as_bytes()) }
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn program_line(head: &str, line: &[u8]) -> Result<(), CommandError> 
 }
 
 /// Writes text for people to standard error, and ignores errors: nobody may be reading it.
-pub(crate) fn print_to_stderr(text: &str) {
+pub fn print_to_stderr(text: &str) {
     let _ = std::io::stderr().lock().write_all(safe_for_terminal(text).as_bytes());
 }
 

@@ -3,6 +3,7 @@ use std::fmt::Write as _;
 use clap::builder::PossibleValue;
 use clap::{Arg, Command};
 
+use crate::addon;
 use crate::command_groups::GROUPS;
 use crate::render::docs::cell;
 
@@ -22,9 +23,23 @@ pub(crate) fn commands_markdown(program: &Command) -> String {
         let _ = writeln!(text, "\n## {title}");
         for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             text.push_str(&section(program.get_name(), command));
+            let name = command.get_name();
+            if addon::is_known(name) {
+                let _ = writeln!(text, "\nIts commands are in [commands-{name}.md](commands-{name}.md).");
+            }
         }
     }
     text
+}
+
+/// Returns the reference of an add-on's commands as a Markdown page.
+pub(crate) fn addon_markdown(addon: &Command) -> String {
+    format!(
+        "# Commands of icefield-{}\n\nGenerated from the add-on's `--help`. [Commands](commands.md) has the exit codes and the \
+         global options.\n{}",
+        addon.get_name(),
+        section("icefield", addon)
+    )
 }
 
 /// Returns the description of a command, followed by those of its subcommands. `parent` is the command line before its name.

@@ -4,13 +4,13 @@ use crate::paint::{one_line, style};
 
 /// Rows in aligned columns, two spaces apart. Cells may be coloured.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Creates a table with a row of headings.
-    pub(crate) fn new<const N: usize>(headings: [&str; N]) -> Self {
+    pub fn new<const N: usize>(headings: [&str; N]) -> Self {
         Self::with_headings(headings)
     }
 
@@ -21,7 +21,7 @@ impl Table {
     }
 
     /// Adds a row.
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
         self.add(cells);
     }
 
@@ -31,7 +31,7 @@ impl Table {
     }
 
     /// Returns the table as lines without white space at their ends. Columns that are empty below their heading are left out.
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let used: Vec<bool> = (0..columns)
             .map(|column| self.rows.iter().skip(1).any(|row| row.get(column).is_some_and(|cell| !cell.is_empty())))
