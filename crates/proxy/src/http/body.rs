@@ -36,6 +36,8 @@ pub(super) struct UploadProgress {
     pub(super) bytes: AtomicU64,
     /// True if the client has broken off, or sent something malformed.
     pub(super) has_failed: AtomicBool,
+    /// True once the last byte was taken for sending.
+    pub(super) is_complete: AtomicBool,
     /// The length of the body and its bytes so far, if they are kept.
     copy: Option<(u64, Mutex<Vec<u8>>)>,
 }
@@ -82,7 +84,7 @@ impl Body for Upload {
             Self::Repeated(bytes) => return take_frame(bytes),
             Self::Arriving(body, progress) => (body, progress),
         };
-        let frame = ready!(Pin::new(body).poll_frame(context));
+        let frame = ready!(Pin::new(&mut *body).poll_frame(context));
         match &frame {
             Some(Ok(frame)) => {
                 progress.bytes.fetch_add(length(frame), Relaxed);
@@ -97,7 +99,12 @@ impl Body for Upload {
             return Poll::Ready(Some(Err("the body is too large".into())));
         }
         // Some servers merge trailers into the headers, which would let a client forge those of the gateway.
-        Poll::Ready(frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers)))
+        let frame = frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers));
+        // hyper stops polling as soon as it knows that no data is left.
+        if frame.is_none() || body.is_end_stream() || body.size_hint().exact() == Some(0) {
+            progress.is_complete.store(true, Relaxed);
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use hyper::body::{Body as _, Incoming};
-use hyper::header::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Uri};
@@ -19,7 +18,6 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
-use super::cork::Corked;
 use super::inflow::Inflow;
 use super::linger::Lingering;
 use super::request::handle;
@@ -116,9 +114,8 @@ impl Connection {
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
         let own = Arc::clone(&self);
         // The future of a request is large, and the library would move it around and keep it for idle connections.
-        let service = service_fn(move |mut request: Request<Incoming>| {
+        let service = service_fn(move |request: Request<Incoming>| {
             if !is_http2 {
-                release_read_buffer(&mut request);
                 own.has_upload.store(!request.body().is_end_stream(), Relaxed);
             }
             let version = request.version();
@@ -137,9 +134,8 @@ impl Connection {
                 .initial_connection_window_size(512 << 10)
                 .initial_stream_window_size(256 << 10)
                 .max_send_buf_size(64 << 10);
-            let [stream, driver] = Corked::pair(stream);
             let mut served = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
-            driver.drive(self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown)).await;
+            self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown).await;
         } else {
             let mut builder = http1::Builder::new();
             builder.max_buf_size(MAX_HEAD).header_read_timeout(None);
@@ -176,20 +172,5 @@ impl Connection {
                 close(served.as_mut());
             }
         }
-    }
-}
-
-/// Copies the parts of a head that point into the connection's read buffer. The library reads on at once, to notice a client that
-/// leaves, and would allocate a second buffer for as long as the request lasts.
-fn release_read_buffer(request: &mut Request<Incoming>) {
-    for value in request.headers_mut().values_mut() {
-        if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
-            *value = copy;
-        }
-    }
-    if let (None, Some(target)) = (request.uri().authority(), request.uri().path_and_query())
-        && let Ok(copy) = target.as_str().parse()
-    {
-        *request.uri_mut() = copy;
     }
 }

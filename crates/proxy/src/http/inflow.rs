@@ -1,4 +1,4 @@
-//! The bodies that hyper reads: those of requests, and those of answers in HTTP/2.
+//! The bodies of requests, and of HTTP/2 responses.
 
 use std::future::poll_fn;
 use std::pin::Pin;

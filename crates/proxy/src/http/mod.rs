@@ -1,19 +1,18 @@
 //! HTTP: a request passes `connection`, `request` (a gateway's rules) or `mesh`, and `upstream` (the exchange with a replica).
 //!
 //! No byte of a head is passed on as it came. Each request is parsed and written anew, with one unambiguous length, so a client and a
-//! replica cannot disagree about where it ends. hyper speaks with clients, and HTTP/2 with replicas; `client` speaks HTTP/1.1 with them.
+//! replica cannot disagree about where it ends.
 //!
 //! Requests are passed on in boxes, and taken apart only in plain functions. Each `async fn` on their way would otherwise keep room for
 //! copies of them, and the future of a request is itself copied at its start.
 
 mod auth;
 mod body;
-mod client;
 mod compress;
 mod connection;
-mod cork;
 mod deadline;
 mod headers;
+mod http1;
 mod inflow;
 mod linger;
 mod mesh;

@@ -1,5 +1,8 @@
 //! The connections to one replica.
 
+#[cfg(test)]
+mod tests;
+
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -7,15 +10,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, SizeHint};
-use hyper::client::conn::http2;
+use hyper::client::conn::{TrySendError, http2};
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::BoxError;
 use super::body::{Polled, Upload};
-use super::client::{Http1Client, Stream};
 use super::connection::MAX_HEAD;
+use super::http1::Http1Connection;
 use super::inflow::Inflow;
 use crate::lock;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
@@ -38,7 +42,11 @@ struct Opened<Sender> {
     since: Instant,
 }
 
-type Http1 = Box<Opened<Http1Client>>;
+type Http1 = Box<Opened<Http1Connection>>;
+
+/// A socket, or a tunnel of the mesh.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// The connections to one replica that can take a request.
 #[derive(Default)]
@@ -71,6 +79,7 @@ enum Source {
 }
 
 /// The reason why a replica has not answered.
+#[derive(Debug)]
 pub(super) enum SendError {
     /// No byte of the request was sent and it still has its body, so it may go elsewhere.
     NotSent,
@@ -78,6 +87,15 @@ pub(super) enum SendError {
     Denied,
     /// The replica may have acted on the request.
     Failed,
+}
+
+impl SendError {
+    /// Converts hyper's error, and gives `request` its body back if nothing was sent.
+    pub(super) fn restoring(request: &mut Request<Upload>, mut error: TrySendError<Request<Upload>>) -> Self {
+        let Some(unsent) = error.take_message() else { return Self::Failed };
+        *request.body_mut() = unsent.into_body();
+        Self::NotSent
+    }
 }
 
 impl From<NotConnected> for SendError {
@@ -92,20 +110,14 @@ impl From<NotConnected> for SendError {
 impl Pool {
     /// Closes the connections that are old, were idle for long, or were closed by the replica.
     pub(crate) fn sweep(&self, now: Instant) {
-        lock(&self.http1).retain_mut(|(open, used)| now.duration_since(*used) < KEEP && open.sender.is_silent());
+        lock(&self.http1).retain(|(open, used)| now.duration_since(*used) < KEEP && !open.sender.is_closed());
         lock(&self.http2).retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
     }
 
     fn take_http1(&self, owner: Option<&ServiceName>) -> Option<Http1> {
-        loop {
-            let mut idle = lock(&self.http1);
-            let at = idle.iter().rposition(|(open, _)| open.owner.as_ref() == owner)?;
-            let (mut open, _) = idle.remove(at);
-            drop(idle);
-            if open.sender.is_silent() {
-                return Some(open);
-            }
-        }
+        let mut idle = lock(&self.http1);
+        let at = idle.iter().rposition(|(open, _)| open.owner.as_ref() == owner && open.sender.is_ready())?;
+        Some(idle.remove(at).0)
     }
 
     fn share_http2(&self, owner: Option<&ServiceName>) -> Option<http2::SendRequest<Upload>> {
@@ -149,31 +161,32 @@ impl Lease {
                 Some(sender) => sender,
                 None => Box::pin(open_http2(replica, caller)).await?,
             };
-            let response = sender.try_send_request(take_copy(request)).await.map_err(|mut error| {
-                let Some(unsent) = error.take_message() else { return SendError::Failed };
-                *request.body_mut() = unsent.into_body();
-                SendError::NotSent
-            })?;
+            let sent = sender.try_send_request(take_copy(request)).await;
+            let response = sent.map_err(|error| SendError::restoring(request, error))?;
             return Ok(response.map(|body| self.source = Source::Http2(Inflow::new(body, Version::HTTP_2))));
         }
-        let idle = if self.is_repeated { None } else { replica.pool.take_http1(owner) };
-        let mut open = match idle {
-            Some(open) => open,
-            None => Box::pin(open_http1(replica, caller)).await?,
-        };
+        while !self.is_repeated
+            && let Some(mut open) = replica.pool.take_http1(owner)
+        {
+            match open.sender.send(request).await {
+                Ok(response) => {
+                    self.source = Source::Http1(open);
+                    return Ok(response);
+                }
+                // Closing an idle connection is no failure of the replica, and costs the request no attempt.
+                Err(SendError::NotSent) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let mut open = Box::pin(open_http1(replica, caller)).await?;
         let response = open.sender.send(request).await.map_err(|_| SendError::Failed)?;
         self.source = Source::Http1(open);
         Ok(response)
     }
-
-    /// Returns the connection for another protocol, after an answer that switches to it.
-    pub(super) fn upgraded(&mut self) -> Option<impl Stream + '_> {
-        if let Source::Http1(open) = &mut self.source { Some(open.sender.upgraded()) } else { None }
-    }
 }
 
 /// Returns a request with the body of `request`, and a copy of its head.
-fn take_copy(request: &mut Request<Upload>) -> Request<Upload> {
+pub(super) fn take_copy(request: &mut Request<Upload>) -> Request<Upload> {
     let mut copy = Request::new(std::mem::take(request.body_mut()));
     (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
     (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
@@ -188,7 +201,7 @@ async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn
 }
 
 async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1, NotConnected> {
-    let sender = Http1Client::new(connect(replica, caller).await?);
+    let sender = Http1Connection::new(connect(replica, caller).await?).await.map_err(|_| NotConnected::Unreachable)?;
     Ok(Box::new(Opened { sender, owner: caller.map(|caller| caller.name.clone()), since: Instant::now() }))
 }
 
@@ -252,6 +265,9 @@ impl Drop for Lease {
             return;
         }
         let mut idle = lock(&replica.pool.http1);
+        if idle.len() == MAX_IDLE {
+            idle.retain(|(open, _)| !open.sender.is_closed());
+        }
         if idle.len() < MAX_IDLE {
             idle.push((open, now));
         }

@@ -176,13 +176,13 @@ fn open_websocket(
     (client, method, uri): (OnUpgrade, Method, Uri),
     response: &mut Response<Content>,
 ) {
-    let Content::Replica(mut lease) = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()))
-    else {
-        return;
-    };
+    let replica = hyper::upgrade::on(&mut *response);
+    let lease = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
     let (proxy, owner) = (Arc::clone(&connection.proxy), (connection.slot.address, Arc::default()));
     proxy.spawn_for(owner, async move {
-        if let Ok(mut client) = client.await.map(TokioIo::new) && let Some(mut replica) = lease.upgraded() {
+        if let Ok((client, replica)) = tokio::try_join!(client, replica) {
+            let mut client = TokioIo::new(client);
+            let mut replica = TokioIo::new(replica);
             tokio::select! {
                 _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
                 () = connection.proxy.table.until(|table| connection.is_revoked(table, (&method, &uri)).then_some(())) => {}

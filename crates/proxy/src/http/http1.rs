@@ -1,0 +1,186 @@
+//! An HTTP/1.1 connection to a replica: hyper's client, with stricter rules for reuse.
+//!
+//! All clients share these connections, so bytes left over from one exchange would corrupt another client's. hyper closes a connection
+//! after an incomplete message, `Connection: close` or unsolicited bytes. [`allows_reuse`] adds the cases in which a sloppy replica
+//! may be out of step although the messages look complete.
+
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper::body::{Body as _, Incoming, SizeHint};
+use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode, Version};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+
+use super::body::{Polled, Upload};
+use super::connection::MAX_HEAD;
+use super::headers::{has_unknown_coding, tokens};
+use super::pool::{SendError, take_copy};
+use crate::read_to_end::ReadToEnd;
+
+/// The time that hyper gets to flush and shut down an abandoned connection. It would wait forever for a replica that does not read.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection, and the body of its current response.
+pub(super) struct Http1Connection {
+    sender: SendRequest<Upload>,
+    response: ResponseState,
+    is_reusable: bool,
+    /// Starts the [`SHUTDOWN_TIMEOUT`].
+    abandon: Option<oneshot::Sender<()>>,
+}
+
+enum ResponseState {
+    /// The response has not arrived, was rejected, or was discarded before its end.
+    Missing,
+    Streaming(Incoming),
+    Complete,
+}
+
+impl Http1Connection {
+    /// Spawns the task that drives a connection over `stream`.
+    pub(super) async fn new(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> hyper::Result<Self> {
+        let stream = TokioIo::new(ReadToEnd::new(stream));
+        let (sender, connection) = Builder::new().max_buf_size(MAX_HEAD).handshake(stream).await?;
+        let (abandon, abandoned) = oneshot::channel();
+        tokio::spawn(async move {
+            // Errors reach the caller through the response or its body.
+            let mut connection = pin!(connection.with_upgrades());
+            tokio::select! {
+                _ = &mut connection => {}
+                Ok(()) = abandoned => drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await),
+            }
+        });
+        Ok(Self { sender, response: ResponseState::Missing, is_reusable: false, abandon: Some(abandon) })
+    }
+
+    /// Sends a request, taking its body, and returns the head of the response. [`Self::poll_frame`] returns the rest.
+    ///
+    /// # Errors
+    /// [`SendError::NotSent`] if the connection had closed; the request keeps its body. [`SendError::Failed`] if the connection or the
+    /// request body failed later, or the response is malformed.
+    pub(super) async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<()>, SendError> {
+        self.response = ResponseState::Missing;
+        self.is_reusable = false;
+        let has_body = !request.body().is_end_stream();
+        let progress = request.body().progress();
+
+        let sent = self.sender.try_send_request(take_copy(request)).await;
+        let mut response = sent.map_err(|error| SendError::restoring(request, error))?;
+
+        let is_early = progress.is_some_and(|progress| !progress.is_complete.load(Relaxed));
+        // The rest of the request body would be read as the new protocol.
+        let is_early_upgrade = is_early && response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if is_early_upgrade || !has_valid_framing(&response) {
+            return Err(SendError::Failed);
+        }
+        self.is_reusable = !is_early && allows_reuse(request.method(), has_body, &response);
+        detach_values(response.headers_mut());
+        Ok(response.map(|body| self.response = ResponseState::Streaming(body)))
+    }
+
+    /// Returns the next frame of the response body.
+    pub(super) fn poll_frame(&mut self, context: &mut Context<'_>) -> Polled {
+        let ResponseState::Streaming(body) = &mut self.response else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
+        if frame.as_ref().is_none_or(|frame| frame.is_trailers()) {
+            self.response = ResponseState::Complete;
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    pub(super) fn is_end_stream(&self) -> bool {
+        match &self.response {
+            ResponseState::Missing => false,
+            ResponseState::Streaming(body) => body.is_end_stream(),
+            ResponseState::Complete => true,
+        }
+    }
+
+    pub(super) fn size_hint(&self) -> SizeHint {
+        match &self.response {
+            ResponseState::Streaming(body) => body.size_hint(),
+            ResponseState::Missing | ResponseState::Complete => SizeHint::with_exact(0),
+        }
+    }
+
+    /// Discards the rest of the response, which hyper drains if it has arrived. Returns true if the connection may go into the pool.
+    pub(super) fn finish(&mut self) -> bool {
+        self.response = if self.is_end_stream() { ResponseState::Complete } else { ResponseState::Missing };
+        self.is_reusable && !self.is_closed()
+    }
+
+    /// True if hyper has finished the previous exchange and waits for a request.
+    pub(super) fn is_ready(&self) -> bool {
+        self.sender.is_ready()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+}
+
+impl Drop for Http1Connection {
+    fn drop(&mut self) {
+        // After a complete response, the replica may still want the rest of the request body.
+        if !self.is_end_stream()
+            && let Some(abandon) = self.abandon.take()
+        {
+            let _ = abandon.send(());
+        }
+    }
+}
+
+/// True if another client's request may follow an exchange whose messages both end as announced.
+fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) -> bool {
+    // Many programs send a body in response to HEAD. If it came late, it would pass for the next response.
+    if method == Method::HEAD {
+        return false;
+    }
+    // Some leave a body unread if they do not expect or accept it, and then parse it as the start of the next request.
+    let expects_body = matches!(*method, Method::POST | Method::PUT | Method::PATCH);
+    if has_body && !(expects_body && response.status().is_success()) {
+        return false;
+    }
+    // RFC 9112, 6.3: a message with both lengths may be an attempt at response splitting.
+    if response.headers().contains_key(TRANSFER_ENCODING) && response.headers().contains_key(CONTENT_LENGTH) {
+        return false;
+    }
+    response.version() == Version::HTTP_11 && !response.status().is_informational()
+}
+
+/// Rejects the framing headers that hyper accepts but a proxy cannot forward.
+fn has_valid_framing(response: &Response<Incoming>) -> bool {
+    let headers = response.headers();
+    if response.status().is_informational() || response.status() == StatusCode::NO_CONTENT {
+        return true;
+    }
+    if headers.contains_key(TRANSFER_ENCODING) {
+        // The header is removed, but hyper decodes only one layer of `chunked`.
+        return !has_unknown_coding(headers) && tokens(headers, &TRANSFER_ENCODING).count() == 1;
+    }
+    // hyper ignores the length in a 304 or a response to HEAD, but the client gets to see it.
+    let mut lengths = tokens(headers, &CONTENT_LENGTH).map(parse_length);
+    lengths.next().is_none_or(|first| first.is_some() && lengths.all(|other| other == first))
+}
+
+fn parse_length(digits: &[u8]) -> Option<u64> {
+    if digits.starts_with(b"+") {
+        return None;
+    }
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Copies header values out of hyper's read buffer. Each entry in an HTTP/2 client's HPACK table could otherwise pin a whole buffer.
+fn detach_values(headers: &mut HeaderMap) {
+    for value in headers.values_mut() {
+        if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
+            *value = copy;
+        }
+    }
+}

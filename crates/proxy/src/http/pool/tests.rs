@@ -1,0 +1,387 @@
+//! The pool against a scripted replica on a TCP socket.
+
+use std::future::{pending, poll_fn};
+
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::http::upstream::request_for;
+
+const GET: &str = "GET / HTTP/1.1\r\n\r\n";
+const CHUNKED_POST: &str = "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
+const ENDLESS_POST: &str = "POST / HTTP/1.1\r\nContent-Length: 999999999999\r\n\r\n";
+const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab";
+const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+
+/// Runs a test, which fails instead of hanging.
+fn run(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), test).await.expect("the test hangs") });
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Parses the start of a request as the proxy does. The rest of its body can be written to the returned stream.
+async fn parse(text: &str) -> (Box<Request<Upload>>, DuplexStream) {
+    let (near, mut client) = duplex(MAX_HEAD);
+    let (sender, mut receiver) = mpsc::unbounded_channel();
+    let service = service_fn(move |request: Request<Incoming>| {
+        sender.send(request).unwrap();
+        pending::<Result<Response<String>, BoxError>>()
+    });
+    tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(near), service));
+    client.write_all(text.as_bytes()).await.unwrap();
+    let (head, body) = receiver.recv().await.unwrap().into_parts();
+    let body = Upload::new(Inflow::new(body, Version::HTTP_11), u64::MAX, false);
+    let target = head.uri.clone();
+    (request_for(head, target, body, false).ok().unwrap(), client)
+}
+
+/// Checks that `request` arrives unchanged, and writes `response`.
+async fn respond(socket: &mut TcpStream, request: &str, response: &str) {
+    let mut seen = vec![0; request.len()];
+    socket.read_exact(&mut seen).await.unwrap();
+    assert!(seen.eq_ignore_ascii_case(request.as_bytes()), "{}", seen.escape_ascii());
+    // The proxy may hang up on a malformed response.
+    let _ = socket.write_all(response.as_bytes()).await;
+}
+
+async fn read_body(lease: &mut Lease) -> Result<Vec<u8>, BoxError> {
+    let mut body = Vec::new();
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut *lease).poll_frame(context)).await {
+        body.extend(frame?.into_data().unwrap_or_default());
+    }
+    Ok(body)
+}
+
+/// Returns what the replica receives until the proxy closes the connection.
+async fn read_rest(socket: &mut TcpStream) -> String {
+    let mut rest = String::new();
+    socket.read_to_string(&mut rest).await.unwrap();
+    rest
+}
+
+struct Backend {
+    listener: TcpListener,
+    replica: Arc<Replica>,
+}
+
+/// An exchange up to the head of the response.
+struct Started {
+    head: Result<Response<()>, SendError>,
+    lease: Lease,
+    /// The replica's end of the connection.
+    socket: TcpStream,
+    client: DuplexStream,
+}
+
+impl Backend {
+    async fn new() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let replica = Arc::new(Replica::new(listener.local_addr().unwrap(), None, false));
+        Self { listener, replica }
+    }
+
+    fn lease(&self) -> Lease {
+        Lease::new(Load::of(&self.replica), Instant::now(), false)
+    }
+
+    async fn accept(&self, request: &str, response: &str) -> TcpStream {
+        let (mut socket, _) = self.listener.accept().await.unwrap();
+        respond(&mut socket, request, response).await;
+        socket
+    }
+
+    /// Starts an exchange, which must open a new connection.
+    async fn start(&self, request: &str, response: &str) -> Started {
+        let (mut parsed, client) = parse(request).await;
+        let mut lease = self.lease();
+        let (head, socket) = tokio::join!(lease.send(&mut parsed, None), self.accept(request, response));
+        Started { head, lease, socket, client }
+    }
+
+    /// Puts a connection into the pool, and returns the replica's end.
+    async fn idle_connection(&self) -> TcpStream {
+        let Started { lease, socket, .. } = self.start(GET, OK).await;
+        drop(lease);
+        until(|| lock(&self.replica.pool.http1)[0].0.sender.is_ready()).await;
+        socket
+    }
+
+    /// Sends another request, which must succeed. Returns true if it used `socket`.
+    async fn reuses(&self, socket: &mut TcpStream) -> bool {
+        let is_settled = |(open, _): &(Http1, Instant)| open.sender.is_ready() || open.sender.is_closed();
+        until(|| lock(&self.replica.pool.http1).iter().all(is_settled)).await;
+        let (mut request, _client) = parse(GET).await;
+        let mut lease = self.lease();
+        let response = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nnext";
+        let replica = async {
+            // A connection that is not reused must be closed.
+            let is_reused = matches!(socket.peek(&mut [0]).await, Ok(1));
+            if is_reused {
+                respond(socket, GET, response).await;
+            } else {
+                self.accept(GET, response).await;
+            }
+            is_reused
+        };
+        let (head, is_reused) = tokio::join!(lease.send(&mut request, None), replica);
+        head.unwrap();
+        assert_eq!(read_body(&mut lease).await.unwrap(), b"next");
+        is_reused
+    }
+}
+
+fn assert_reuse(request: &str, response: &str, expected: bool) {
+    run(async {
+        let backend = Backend::new().await;
+        let mut started = backend.start(request, response).await;
+        started.head.unwrap();
+        read_body(&mut started.lease).await.unwrap();
+        drop(started.lease);
+        assert_eq!(backend.reuses(&mut started.socket).await, expected, "{request}\n{response}");
+    });
+}
+
+#[test]
+fn a_connection_is_reused_after_a_complete_exchange() {
+    assert_reuse(GET, OK, true);
+    assert_reuse(GET, "HTTP/1.1 404 -\r\nContent-Length: 2, 2\r\n\r\nab", true);
+    assert_reuse(GET, "HTTP/1.1 103 -\r\n\r\nHTTP/1.1 204 -\r\n\r\n", true);
+    assert_reuse(GET, "HTTP/1.1 304 -\r\nContent-Length: 9\r\n\r\n", true);
+    assert_reuse(GET, &format!("{CHUNKED}1\r\na\r\n0\r\nA: b\r\n\r\n"), true);
+    assert_reuse(&format!("{CHUNKED_POST}1\r\na\r\n0\r\n\r\n"), OK, true);
+}
+
+#[test]
+fn a_connection_is_closed_after_a_doubtful_or_final_response() {
+    for response in [
+        "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nabc",
+        "HTTP/1.1 204 -\r\nConnection: a, Close\r\n\r\n",
+        "HTTP/1.1 204 -\r\nConnection: close\r\nConnection: keep-alive\r\n\r\n",
+        "HTTP/1.0 204 -\r\nConnection: keep-alive\r\n\r\n",
+        "HTTP/1.1 101 -\r\n\r\n",
+        "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+    ] {
+        assert_reuse(GET, response, false);
+    }
+}
+
+#[test]
+fn a_connection_is_closed_after_head() {
+    assert_reuse("HEAD / HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n", false);
+}
+
+#[test]
+fn a_connection_is_closed_after_a_body_that_the_replica_may_have_left_unread() {
+    for method in ["POST", "PUT", "PATCH", "GET", "DELETE"] {
+        let request = format!("{method} /a?b HTTP/1.1\r\nContent-Length: 5\r\n\r\nGET /");
+        assert_reuse(&request, OK, !matches!(method, "GET" | "DELETE"));
+        assert_reuse(&request, "HTTP/1.1 404 -\r\nContent-Length: 0\r\n\r\n", false);
+    }
+}
+
+#[test]
+fn a_discarded_response_closes_the_connection_unless_it_has_arrived() {
+    for (response, expected) in [
+        (OK, true),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na", false),
+        ("HTTP/1.1 200 OK\r\n\r\n", false),
+        (&format!("{CHUNKED}1\r\na\r\n"), false),
+    ] {
+        run(async {
+            let backend = Backend::new().await;
+            let mut started = backend.start(GET, response).await;
+            drop(started.lease);
+            assert_eq!(backend.reuses(&mut started.socket).await, expected, "{response}");
+        });
+    }
+}
+
+#[test]
+fn an_idle_connection_is_dropped_if_the_replica_closes_it_or_writes_to_it() {
+    for closes in [true, false] {
+        run(async {
+            let backend = Backend::new().await;
+            let mut socket = backend.idle_connection().await;
+            if closes {
+                socket.shutdown().await.unwrap();
+            } else {
+                socket.write_all(OK.as_bytes()).await.unwrap();
+            }
+            assert_eq!(read_rest(&mut socket).await, "");
+            assert!(!backend.reuses(&mut socket).await);
+        });
+    }
+}
+
+#[test]
+fn an_idle_connection_serves_no_other_owner_and_no_retry_and_expires() {
+    run(async {
+        let backend = Backend::new().await;
+        let mut socket = backend.idle_connection().await;
+        assert!(backend.replica.pool.take_http1(Some(&"web".parse().unwrap())).is_none());
+
+        let (mut request, _client) = parse(GET).await;
+        let mut retry = Lease::new(Load::of(&backend.replica), Instant::now(), true);
+        tokio::join!(retry.send(&mut request, None), backend.accept(GET, OK)).0.unwrap();
+
+        backend.replica.pool.sweep(Instant::now() + KEEP);
+        assert_eq!(read_rest(&mut socket).await, "");
+    });
+}
+
+#[test]
+fn an_upload_continues_after_an_early_response_and_then_closes_the_connection() {
+    run(async {
+        let backend = Backend::new().await;
+        let mut started = backend.start("POST / HTTP/1.1\r\nContent-Length: 4\r\n\r\n", OK).await;
+        assert_eq!(read_body(&mut started.lease).await.unwrap(), b"ab");
+        drop(started.lease);
+        started.client.write_all(b"rest").await.unwrap();
+        assert_eq!(read_rest(&mut started.socket).await, "rest");
+    });
+}
+
+#[test]
+fn a_failed_upload_never_looks_complete_and_fails_the_response() {
+    for request in [CHUNKED_POST, ENDLESS_POST] {
+        run(async {
+            let mut started = Backend::new().await.start(request, CHUNKED).await;
+            drop(started.client);
+            assert!(read_body(&mut started.lease).await.is_err());
+            assert_eq!(read_rest(&mut started.socket).await, "");
+        });
+    }
+}
+
+#[test]
+fn a_cancelled_request_shuts_the_stream_down() {
+    run(async {
+        // A TLS tunnel needs the shutdown. While the other half is held, dropping the writer does not close this stream either.
+        let (near, mut far) = duplex(100);
+        let (_held, writer) = tokio::io::split(near);
+        let (reader, _silent) = duplex(1);
+        let mut connection = Http1Connection::new(tokio::io::join(reader, writer)).await.unwrap();
+        let (mut request, _client) = parse(GET).await;
+        tokio::select! {
+            result = connection.send(&mut request) => panic!("{result:?}"),
+            _ = far.read_u8() => {}
+        }
+        drop(connection);
+        far.read_to_end(&mut Vec::new()).await.unwrap();
+    });
+}
+
+#[test]
+fn an_abandoned_upload_is_released_although_the_replica_does_not_read() {
+    run(async {
+        // Unlike a socket, this stream is certainly full after one byte.
+        let (near, mut far) = duplex(1);
+        let mut connection = Http1Connection::new(near).await.unwrap();
+        let (mut request, _client) = parse(ENDLESS_POST).await;
+        let progress = Arc::downgrade(&request.body().progress().unwrap());
+        tokio::select! {
+            result = connection.send(&mut request) => panic!("{result:?}"),
+            _ = far.read_u8() => {}
+        }
+        drop(connection);
+        until(|| progress.upgrade().is_none()).await;
+    });
+}
+
+#[test]
+fn a_refusal_is_read_although_the_replica_resets_the_upload() {
+    // Without a length, a part of the response may have been lost with the connection.
+    for (headers, is_complete) in [("Content-Length: 2\r\n", true), ("", false)] {
+        run(async {
+            let backend = Backend::new().await;
+            let (mut request, mut client) = parse(ENDLESS_POST).await;
+            tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(b'x'), &mut client).await });
+            let replica = async {
+                let mut socket = backend.accept(ENDLESS_POST, "").await;
+                // Closing with unread bytes sends a reset.
+                socket.peek(&mut [0]).await.unwrap();
+                socket.write_all(format!("HTTP/1.1 413 -\r\n{headers}\r\nno").as_bytes()).await.unwrap();
+            };
+            let mut lease = backend.lease();
+            let (head, ()) = tokio::join!(lease.send(&mut request, None), replica);
+            assert_eq!(head.unwrap().status(), 413);
+            assert_eq!(read_body(&mut lease).await.is_ok(), is_complete);
+        });
+    }
+}
+
+#[test]
+fn responses_with_ambiguous_framing_are_rejected() {
+    let heads = [
+        "Content-Length: 1\r\nContent-Length: 2",
+        "Content-Length: 1, 2",
+        "Content-Length: +1",
+        "Content-Length:",
+        "Content-Length: 18446744073709551616",
+        "Content-Length: 99",
+        "Content-Length : 1",
+        "Transfer-Encoding: gzip, chunked",
+        "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked",
+        "Transfer-Encoding: identity",
+    ];
+    let bodies = [
+        "\r\n\r\n",
+        "1;\nx\r\na\r\n0\r\n\r\n",
+        "1\r\nab\r\n0\r\n\r\n",
+        "1\r\na\r\n",
+        "0\r\n\n",
+        "10000000000000000\r\n\r\n",
+    ];
+    let mut responses = Vec::from(heads.map(|headers| format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n0\r\n\r\n")));
+    responses.extend(bodies.map(|body| format!("{CHUNKED}{body}")));
+    responses.push("HTTP/1.1 304 -\r\nContent-Length: 1, 2\r\n\r\n".into());
+    responses.push("HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n".into());
+    for response in responses {
+        run(async {
+            let mut started = Backend::new().await.start(GET, &response).await;
+            drop(started.socket);
+            assert!(started.head.is_err() || read_body(&mut started.lease).await.is_err(), "{response}");
+        });
+    }
+}
+
+#[test]
+fn endless_heads_chunk_sizes_and_trailers_are_rejected_while_the_connection_is_open() {
+    for (start, repeated) in [
+        ("", "\r\n"),
+        ("HTTP/1.1 200 OK\r\nA: ", "a"),
+        ("HTTP/1.1 200 OK\r\n", "A: a\r\n"),
+        (&format!("{CHUNKED}1;"), "a"),
+        (&format!("{CHUNKED}0\r\nA: "), "a"),
+    ] {
+        run(async {
+            let mut started = Backend::new().await.start(GET, &format!("{start}{}", repeated.repeat(70_000))).await;
+            assert!(started.head.is_err() || read_body(&mut started.lease).await.is_err(), "{start}");
+        });
+    }
+}
+
+#[test]
+fn an_upgrade_needs_the_whole_request_and_keeps_the_bytes_after_the_head() {
+    run(async {
+        let backend = Backend::new().await;
+        let response = "HTTP/1.1 101 -\r\n\r\na";
+        assert!(backend.start(CHUNKED_POST, response).await.head.is_err());
+
+        let mut started = backend.start(GET, response).await;
+        let mut stream = TokioIo::new(hyper::upgrade::on(started.head.unwrap()).await.unwrap());
+        assert_eq!(stream.read_u8().await.unwrap(), b'a');
+        stream.write_u8(b'b').await.unwrap();
+        assert_eq!(started.socket.read_u8().await.unwrap(), b'b');
+    });
+}
