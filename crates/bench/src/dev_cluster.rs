@@ -136,5 +136,5 @@ pub(crate) fn binary(common: &Common) -> Result<PathBuf, Failure> {
     if Path::exists(&binary) {
         return Ok(binary);
     }
-    Err(format!("{} is not there; `cargo build --profile dist` makes it", binary.display()).into())
+    Err(format!("{} is not there; `cargo build --release` makes it", binary.display()).into())
 }

@@ -106,7 +106,7 @@ enum Figure {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Memory and CPU of agents with nothing to do: goals 20 MiB and 0.1 % of a core
+    /// Memory and CPU of agents with nothing to do: goal 0.1 % of a core
     AgentIdle {
         /// Length of the measurement, in seconds
         #[arg(long, default_value_t = 60)]
@@ -115,7 +115,7 @@ enum Figure {
         #[arg(long)]
         serf: bool,
     },
-    /// Memory and CPU of sixty agents and their servers at rest, in turns with another build: goal at most 5 % more
+    /// Memory and CPU of sixty agents and their servers at rest, in turns with another build
     IdleFleet(agent_idle::fleet::IdleFleetArguments),
     /// Output of ten replicas on one node: goal 100 MB/s taken in, and no line lost
     Logs {

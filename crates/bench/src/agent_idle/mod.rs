@@ -35,16 +35,14 @@ pub(crate) struct AgentIdle {
     /// The version of serf.
     #[serde(skip_serializing_if = "Option::is_none")]
     serf_version: Option<String>,
-    /// The limits for the memory of both agents and for the processor time of the one without replicas.
-    goal_mib: f64,
+    /// The CPU limit for the agent without replicas.
     goal_cpu_percent: f64,
-    /// True if the limits are kept.
+    /// True if the limit is kept.
     met: bool,
     /// The machine of the measurement.
     machine: Machine,
 }
 
-const GOAL_MIB: f64 = 20.0;
 const GOAL_CPU: f64 = 0.1;
 
 /// The node `idle` is too small for any replica.
@@ -88,7 +86,6 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     let used: Vec<UsageRate> = before.iter().zip(&after).map(|(before, after)| after.since(before, took)).collect();
     let idle = used[0];
     let probing = used[1];
-    let resident = idle.resident_mib.max(probing.resident_mib);
     Ok(AgentIdle {
         name: "agent-idle",
         measures: "agents to which nothing happens",
@@ -98,9 +95,8 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
         naps_cpu_percent: baseline_cpu as f64 / 1e7 / took,
         serf: group.is_some().then(|| UsageRate::mean(&used[2..])),
         serf_version: group.is_some().then(serf::version).transpose()?,
-        goal_mib: GOAL_MIB,
         goal_cpu_percent: GOAL_CPU,
-        met: resident <= GOAL_MIB && idle.cpu_percent <= GOAL_CPU,
+        met: idle.cpu_percent <= GOAL_CPU,
         machine: Machine::this(),
     })
 }

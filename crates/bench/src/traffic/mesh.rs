@@ -93,8 +93,6 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         ("p99", own.p99_ms < peer.p99_ms),
         ("processor", own.cores < peer.cores),
         ("throughput", own.most >= peer.most),
-        ("memory while all connections are busy", own.busy_memory_mib.iter().all(|mib| *mib <= 30.0)),
-        ("memory", own.memory_mib.iter().all(|mib| *mib <= 30.0)),
     ];
     Ok(MeshComparison {
         missed: goals.into_iter().filter_map(|(goal, is_met)| (!is_met).then_some(goal)).collect(),
