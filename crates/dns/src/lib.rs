@@ -6,6 +6,8 @@
 mod answer;
 mod client;
 mod forward;
+#[doc(hidden)]
+pub mod fuzz;
 mod look_up;
 mod resolv_conf;
 mod resolver;

@@ -40,6 +40,8 @@ mod worker;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+#[doc(hidden)]
+pub use http::fuzz;
 pub use listener::{InvalidPort, ListeningPort};
 pub use supervisor::supervise;
 pub use worker::work;

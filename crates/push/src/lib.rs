@@ -34,6 +34,8 @@
 mod endpoint;
 mod error;
 mod folders;
+#[doc(hidden)]
+pub mod fuzz;
 mod git;
 mod kept;
 mod propose;

@@ -32,6 +32,8 @@ mod confirm;
 mod disk;
 mod folder;
 mod folder_error;
+#[doc(hidden)]
+pub mod fuzz;
 mod group;
 mod leader;
 mod log;

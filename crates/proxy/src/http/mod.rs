@@ -11,6 +11,7 @@ mod body;
 mod compress;
 mod connection;
 mod deadline;
+pub mod fuzz;
 mod headers;
 mod http1;
 mod inflow;

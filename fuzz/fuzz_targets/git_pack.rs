@@ -1,0 +1,5 @@
+//! The pack of a `git push`.
+
+#![cfg_attr(fuzzing, no_main)]
+
+icefield_fuzz::target!(icefield_push::fuzz::pack);
