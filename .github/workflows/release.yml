@@ -1,0 +1,58 @@
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: rust:bookworm
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # ./dist dates the packages by the last commit.
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup toolchain install --no-self-update
+      - name: Check that the tag matches the version
+        run: |
+          id=$(cargo pkgid --package icefield)
+          version=${id##*[#@]}
+          if [[ $GITHUB_REF_NAME != "v$version" ]]; then
+            echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
+            exit 1
+          fi
+      - run: ./dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: target/packages
+          if-no-files-found: error
+
+  # A separate job, so that no build script runs with a token that can write.
+  publish:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+      - run: sha256sum --check SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes ./*
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
