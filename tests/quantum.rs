@@ -52,6 +52,9 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
     wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");
     refused(chain(60, 1, ""), &["other runs keep their room"]);
     environment.ok(["quantum", "stop", run.trim()]);
+    // This task is too large for a secret, so it travels in the package.
+    environment.write("long.qasm", &format!("qubit q;\n{}", "x q;\n".repeat(10_001)));
+    assert_eq!(environment.json(words("quantum run long.qasm --shots 5 --json"))["results"]["counts"], json!({"1": 5}));
     environment.write("endless.qasm", "qubit q; bit c;\nwhile (!c) { z q; }");
     refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 has not ended"]);
     environment.write("outside.qasm", "include \"/etc/passwd\";");
@@ -124,6 +127,9 @@ namespace("physics", memory = "600MiB")"#;
     let elsewhere = run(&student, chain(12, 1, "--namespace quantum"));
     let viewer = run(&cluster.token(&["token", "create", "vic", "--role", "viewer"]), chain(12, 1, ""));
     assert!(elsewhere.code == Some(1) && viewer.code == Some(1), "{elsewhere:#?} {viewer:#?}");
+    // The placement problem covers all namespaces.
+    let rebalance = run(&student, words("rebalance --solver qaoa --seconds 1 --json"));
+    assert!(rebalance.code == Some(1) && rebalance.stderr.contains("namespace"), "{rebalance:#?}");
     assert_nothing_is_left(&cluster.environment);
 }
 
@@ -148,11 +154,18 @@ fn each_solver_finds_a_better_layout_and_a_rule_accepts_one() {
     let plan = environment.json(words("rebalance --solver auto --seconds 2 --json"));
     let solvers: Vec<_> =
         plan["solvers"].as_array().unwrap().iter().map(|own| (own["solver"].clone(), own["won"].clone())).collect();
-    assert_eq!(json!(solvers), json!([["search", true], ["bifurcation", false], ["qaoa", false]]), "{plan}");
+    assert_eq!(json!(solvers), json!([["search", true], ["bifurcation", false]]), "{plan}");
     assert!(plan["solvers"].as_array().unwrap().iter().all(|own| own["cost"].is_number()), "{plan}");
     environment.ok(words("rebalance --solver bifurcation --seconds 1 --yes"));
     let explained = environment.ok(["explain", "web"]);
     assert!(explained.contains("bifurcation found the layout, which saves 12"), "{explained}");
+
+    crowd();
+    let plan = environment.json(words("rebalance --solver qaoa --seconds 1 --moves 0 --ahead 90m --json"));
+    assert!(plan["solvers"][0]["solver"] == "qaoa" && plan["changes"] == json!([]), "{plan}");
+    environment.ok(words("rebalance --solver qaoa --seconds 2 --yes"));
+    let explained = environment.ok(["explain", "web"]);
+    assert!(explained.contains("qaoa found the layout, which saves 12"), "{explained}");
 
     crowd();
     environment.ok(words("apply --yes -D every=10s"));

@@ -1,4 +1,5 @@
 # Four machines for quantum circuits. Start them with:  icefield dev examples/quantum
+# `icefield quantum` needs the add-on icefield-quantum; see docs/quantum.md.
 
 cluster("lab")
 

@@ -127,8 +127,8 @@ pub use past_generation::PastGeneration;
 pub use path::{PathValue, percent_encode};
 pub use reach::{Reach, Unreachable, WatchedNode};
 pub use rebalance::{
-    MeasuredInputs, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStatus,
-    RebalanceStop, Reservation, SolverOutcome,
+    MeasuredInputs, ProblemBasis, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest,
+    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStatus, RebalanceStop, Reservation, SolverOutcome,
 };
 pub use registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use relay::{NodeAnswer, NodeMessage, RelayAnswer, RelayBatch, Vouching};

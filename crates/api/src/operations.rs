@@ -23,14 +23,14 @@ use crate::{
     HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest,
     JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas,
     NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration,
-    PlanReport, Reach, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop,
-    RegistryLogin, RegistryLoginRequest, RelayAnswer, RelayBatch, Releases, RenewAnswer, RenewRequest, Replay,
-    Repositories, Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest,
-    RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList,
-    SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail,
-    ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status, Text, TimeSeries, TrustAnswer,
-    TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice,
-    VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
+    PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
+    RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayAnswer, RelayBatch,
+    Releases, RenewAnswer, RenewRequest, Replay, Repositories, Repository, RepositoryChange, RolloutAction,
+    RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest,
+    ScrapeTargets, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate,
+    ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status,
+    Text, TimeSeries, TrustAnswer, TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens,
+    VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
 };
 
 /// The query of an operation that reads something.
@@ -95,6 +95,12 @@ operations! {
     ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", DeployerOfAll, Compute)
         .works_for(RebalanceRequest::LONGEST)
         .changes_nothing();
+    /// Returns the placement problem for an external solver; changes nothing.
+    GetRebalanceProblem(RebalanceProblemRequest) -> RebalanceProblem =
+        post("rebalance-problem", "/v1/rebalance/problem", DeployerOfAll, Compute).works_for(60).changes_nothing();
+    /// Checks an external solver's layout and turns it into a proposal; changes nothing.
+    ProposeLayout(RebalanceLayout) -> RebalanceProposal =
+        post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).works_for(60).changes_nothing();
     /// Starts to carry out a proposal, a few moves at a time.
     StartRebalance(RebalanceStart) -> RebalanceAnswer =
         post("rebalance-start", "/v1/rebalance/start", DeployerOfAll, Write).body(Large);

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use icefield_placement::Change;
 use icefield_spec::{Millis, Name, ServiceName, Size, SolverChoice, Timestamp};
 use schemars::JsonSchema;
@@ -28,6 +30,56 @@ impl RebalanceRequest {
     pub const LONGEST: u64 = 60;
     /// The longest time for which room is reserved: a day.
     pub const FURTHEST: Millis = Millis::new(24 * 3_600_000);
+}
+
+/// Asks for the placement problem, to solve it outside the servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct RebalanceProblemRequest {
+    /// The time within which expected replicas get room reserved: at most a day; none by default.
+    pub ahead: Millis,
+}
+
+/// The placement problem in the form that the servers' own solvers get.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct RebalanceProblem {
+    /// The version of the response's format.
+    pub schema: u32,
+    /// The inputs that the problem was made from. Send them back with a layout.
+    pub basis: ProblemBasis,
+    /// The nodes, replicas, rules and costs, all by index. The type `Problem` of the crate `icefield-search` defines the fields.
+    #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
+    pub problem: icefield_search::Problem,
+    /// The current layout: for each of `problem.replicas`, an index into `problem.nodes`, or null if it is unplaced.
+    pub layout: Vec<Option<u32>>,
+}
+
+/// The inputs that determine which replica and which node each index of a problem stands for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProblemBasis {
+    /// The version of the state. A layout is rejected if the spec, the nodes or the placement have changed since then.
+    pub version: StateVersion,
+    /// The time that the forecasts cover.
+    pub ahead: Millis,
+    /// The number of further replicas that each service is forecast to need. They are part of the problem.
+    pub expected: BTreeMap<ServiceName, u32>,
+}
+
+/// A layout from an external solver, for the servers to check and to turn into a proposal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RebalanceLayout {
+    /// The basis of the problem that was solved.
+    pub basis: ProblemBasis,
+    /// The solver's name, which the reasons of the moves mention.
+    pub solver: Name,
+    /// For each replica of the problem, the index of its node, or null if it stays unplaced.
+    pub layout: Vec<Option<u32>>,
+    /// The most replicas that may move; by default a tenth of the placed ones, but at least 10. Beyond it, the moves that gain
+    /// least are dropped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves: Option<u32>,
 }
 
 /// A proposal for a better layout. Nothing moves until it is started.

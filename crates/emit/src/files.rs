@@ -76,7 +76,6 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
             | Run::Nix { .. }
             | Run::Container { .. }
             | Run::Gateway {}
-            | Run::Quantum { .. }
             | Run::Mesh {} => false,
         };
         if is_refused {

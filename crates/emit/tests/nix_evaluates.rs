@@ -64,12 +64,7 @@ fn every_replica_is_a_unit_with_its_command_and_variables_with_nix() {
                     // NixOS writes the command.
                     Vec::new()
                 }
-                Run::Package { .. }
-                | Run::Nixos { .. }
-                | Run::Microvm { .. }
-                | Run::Gateway {}
-                | Run::Mesh {}
-                | Run::Quantum { .. } => {
+                Run::Package { .. } | Run::Nixos { .. } | Run::Microvm { .. } | Run::Gateway {} | Run::Mesh {} => {
                     continue;
                 }
             };

@@ -34,7 +34,7 @@ pub(crate) fn die_with_parent(parent: i32) -> Result<(), CommandError> {
 }
 
 /// Writes the log to standard error. `ICEFIELD_LOG` sets the level (`info`, `debug`, `icefield_server=trace`).
-pub(crate) fn log_to_stderr() {
+pub fn log_to_stderr() {
     let filter = variable("ICEFIELD_LOG").and_then(|levels| EnvFilter::try_new(levels.to_string_lossy()).ok());
     let filter = filter.unwrap_or_else(|| EnvFilter::new("info,openraft=off"));
     let colours = std::io::stderr().is_terminal();

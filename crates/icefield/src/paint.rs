@@ -20,13 +20,13 @@ const ESCAPE: char = '\u{1b}';
 
 /// A value as text with a style, which is left out if the output has no colours.
 #[derive(Debug, Clone)]
-pub(crate) struct Painted {
+pub struct Painted {
     text: String,
     style: Style,
 }
 
 /// Turns a value into text that can be coloured. Control characters in it are replaced with symbols.
-pub(crate) fn style(value: impl Display) -> Painted {
+pub fn style(value: impl Display) -> Painted {
     Painted { text: rewritten(&value.to_string(), own_code), style: Style::new() }
 }
 
@@ -36,7 +36,7 @@ impl Painted {
     }
 
     /// Applies the style if standard error has colours, rather than standard output.
-    pub(crate) fn for_stderr(self) -> Self {
+    pub fn for_stderr(self) -> Self {
         self.with(Style::for_stderr)
     }
 
@@ -44,15 +44,18 @@ impl Painted {
         self.with(|style| style.fg(colour))
     }
 
-    pub(crate) fn red(self) -> Self {
+    /// Makes the text red.
+    pub fn red(self) -> Self {
         self.fg(Color::Red)
     }
 
-    pub(crate) fn green(self) -> Self {
+    /// Makes the text green.
+    pub fn green(self) -> Self {
         self.fg(Color::Green)
     }
 
-    pub(crate) fn yellow(self) -> Self {
+    /// Makes the text yellow.
+    pub fn yellow(self) -> Self {
         self.fg(Color::Yellow)
     }
 
@@ -64,11 +67,13 @@ impl Painted {
         self.fg(Color::Magenta)
     }
 
-    pub(crate) fn cyan(self) -> Self {
+    /// Makes the text cyan.
+    pub fn cyan(self) -> Self {
         self.fg(Color::Cyan)
     }
 
-    pub(crate) fn bold(self) -> Self {
+    /// Makes the text bold.
+    pub fn bold(self) -> Self {
         self.with(Style::bold)
     }
 

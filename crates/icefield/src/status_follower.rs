@@ -1,3 +1,5 @@
+//! Long polling of a cluster's status.
+
 use std::time::{Duration, Instant};
 
 use icefield_api::Status;
@@ -12,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Reads the status of a cluster again whenever it changes, for a command that follows a change.
-pub(crate) struct StatusFollower<'a> {
+pub struct StatusFollower<'a> {
     client: &'a Client,
     /// The index of the last status.
     seen: Option<u64>,
@@ -21,7 +23,8 @@ pub(crate) struct StatusFollower<'a> {
 }
 
 impl<'a> StatusFollower<'a> {
-    pub(crate) const fn new(client: &'a Client) -> Self {
+    /// Creates a follower that has not read a status yet.
+    pub const fn new(client: &'a Client) -> Self {
         Self { client, seen: None, silent_since: None }
     }
 
@@ -30,7 +33,7 @@ impl<'a> StatusFollower<'a> {
     ///
     /// # Errors
     /// The request was refused, or no server has answered for half a minute.
-    pub(crate) async fn next(&mut self, limit: Duration) -> Result<Option<Status>, CommandError> {
+    pub async fn next(&mut self, limit: Duration) -> Result<Option<Status>, CommandError> {
         match self.client.status(self.seen, limit).await {
             Ok(status) => {
                 (self.seen, self.silent_since) = (Some(status.index), None);

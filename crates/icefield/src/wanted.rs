@@ -103,7 +103,7 @@ pub(crate) struct Wanted {
 }
 
 /// Fetches the spec in force, which a team's declaration needs around it.
-pub(crate) async fn in_force(client: &Client) -> Result<Spec, CommandError> {
+pub async fn in_force(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
         CommandError::new("no machines are declared yet; an operator applies a file with node() or pool() first")
     })

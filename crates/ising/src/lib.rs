@@ -1,9 +1,9 @@
 //! Quantum-inspired solvers: placement as an Ising model.
 //!
 //! An [`Ising`] model, written directly or as a [`Qubo`], has an energy for each setting of its spins. A [`Sampler`]
-//! looks for settings of low energy: [`SimulatedBifurcation`], [`QaoaCircuit`] or [`SpinAnnealing`].
+//! looks for settings of low energy: [`SimulatedBifurcation`] or [`SpinAnnealing`].
 //!
-//! The solvers [`Bifurcation`] and [`Qaoa`] improve a layout by large neighbourhood search (Shaw 1998), in rounds:
+//! The solver [`Bifurcation`] improves a layout by large neighbourhood search (Shaw 1998), in [`Rounds`]:
 //!
 //! 1. `neighbourhood` draws a few nodes and some of their replicas. All other replicas stay where they are.
 //! 2. `encoding` writes the choice of a node for each of these replicas as a QUBO.
@@ -22,7 +22,6 @@ mod bifurcation;
 mod encoding;
 mod model;
 mod neighbourhood;
-mod qaoa;
 mod qubo;
 mod repair;
 mod rounds;
@@ -32,8 +31,9 @@ mod spin_annealing;
 
 pub use bifurcation::{Dynamics, SimulatedBifurcation};
 pub use model::{Coupling, InvalidModel, Ising};
-pub use qaoa::QaoaCircuit;
+pub use neighbourhood::Extent;
 pub use qubo::Qubo;
+pub use rounds::Rounds;
 pub use sampler::{Sampler, Spins};
-pub use solvers::{Bifurcation, Control, Qaoa};
+pub use solvers::{Bifurcation, Control};
 pub use spin_annealing::SpinAnnealing;

@@ -89,19 +89,23 @@ impl Ising {
         energy
     }
 
-    pub(crate) fn fields(&self) -> &[f32] {
+    /// Returns the field on each spin.
+    pub fn fields(&self) -> &[f32] {
         &self.fields
     }
 
     /// Returns the spins that `spin` is coupled to, with the weights.
+    ///
+    /// # Panics
+    /// `spin` is not below [`Self::spins`].
     #[inline]
-    pub(crate) fn row(&self, spin: usize) -> &[(u32, f32)] {
+    pub fn row(&self, spin: usize) -> &[(u32, f32)] {
         &self.neighbours[self.rows[spin]..self.rows[spin + 1]]
     }
 
     /// Returns the root mean square of the force on a spin in a random setting, or 1 if there are no forces. Samplers
     /// divide by it, so that their settings do not depend on the unit of the energy.
-    pub(crate) fn typical_force(&self) -> f64 {
+    pub fn typical_force(&self) -> f64 {
         let weights = self.fields.iter().chain(self.neighbours.iter().map(|(_, weight)| weight));
         let squares: f64 = weights.map(|weight| f64::from(*weight).powi(2)).sum();
         if squares > 0.0 { (squares / self.spins() as f64).sqrt() } else { 1.0 }

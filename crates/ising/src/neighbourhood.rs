@@ -4,11 +4,11 @@ use icefield_search::{Problem, Random, State};
 
 /// The limits of a neighbourhood.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Extent {
+pub struct Extent {
     /// The most nodes, at least 2.
-    pub(crate) nodes: usize,
+    pub nodes: usize,
     /// The most choices. Each becomes one bit.
-    pub(crate) choices: usize,
+    pub choices: usize,
 }
 
 /// A place that a replica could take.

@@ -10,17 +10,21 @@ const MOST_THREADS: usize = 8;
 
 /// The settings of a large neighbourhood search.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rounds {
-    pub(crate) extent: Extent,
+pub struct Rounds {
+    /// The size of the neighbourhood that each round draws.
+    pub extent: Extent,
     /// The number of steps that a round counts as. It is about the number that the annealing search makes in the same
     /// time, so that one limit of steps suits solvers that run side by side.
-    pub(crate) steps_per_round: u64,
+    pub steps_per_round: u64,
 }
 
 impl Rounds {
     /// Searches with the contract of [`icefield_search::Solver::improve`]. Each thread searches alone, with its own copy
     /// of the sampler, and the best result wins.
-    pub(crate) fn improve(
+    ///
+    /// # Errors
+    /// The problem does not pass [`Problem::check`], or `start` does not fit it.
+    pub fn improve(
         self,
         sampler: &(impl Sampler + Clone + Sync),
         problem: &Problem,

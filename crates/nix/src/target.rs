@@ -251,7 +251,7 @@ impl Collector<'_, '_> {
                     }
                     self.writer.guest(&what, system, machine)?
                 }
-                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} | Run::Mesh {} | Run::Quantum { .. } => {
+                Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} | Run::Mesh {} => {
                     continue;
                 }
             };

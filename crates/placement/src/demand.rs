@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Run, Service, Unit};
+use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Service, Unit};
 
 /// Identical replicas of one service revision that must run.
 ///
@@ -42,11 +42,10 @@ pub struct Demand {
     pub had_reservation: bool,
 }
 
-/// Returns the driver that the node's agent must have for `unit`. Only NixOS modules, containers, virtual machines and quantum
-/// runs need one; all other units can be placed on every node.
+/// Returns the driver that the node's agent must have for `unit`. Only NixOS modules, containers and virtual machines
+/// need one; all other units can be placed on every node.
 pub fn driver_of(unit: &Unit) -> Option<&'static str> {
-    (unit.run.is_node_wide() || unit.run.is_sandboxed() || matches!(unit.run, Run::Quantum { .. }))
-        .then(|| unit.run.driver())
+    (unit.run.is_node_wide() || unit.run.is_sandboxed()).then(|| unit.run.driver())
 }
 
 impl Demand {

@@ -248,6 +248,13 @@ impl Engine {
         self.improve_and_report(solvers, effort, &mut |_| ())
     }
 
+    /// Returns the problem that [`Self::improve_with`] gives its solvers, and the layout that they start from. The numbering of
+    /// nodes and replicas depends only on their names. Returns `None` if the costs overflow 64 bits.
+    pub fn search_problem(&mut self) -> Option<(icefield_search::Problem, Vec<Option<u32>>)> {
+        let lowered = self.with_decision(|state, _, _, _| lower::lower(state, lower::Purpose::Improve))?;
+        Some((lowered.problem, lowered.layout))
+    }
+
     fn improve_and_report(
         &mut self,
         solvers: &[&dyn Solver],

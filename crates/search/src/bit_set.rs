@@ -1,5 +1,7 @@
+use serde::{Deserialize, Serialize};
+
 /// A set of small numbers, stored as one bit each.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitSet {
     words: Vec<u64>,
 }

@@ -1,3 +1,5 @@
+use serde::{Deserialize, Serialize};
+
 use crate::BitSet;
 
 /// The domain of a node that does not have the label.
@@ -6,7 +8,7 @@ pub const NO_DOMAIN: u32 = u32::MAX;
 /// A placement problem in numbers. Everything is referred to by its index.
 ///
 /// All sums must fit in 64 bits: [`Problem::check`] refuses a problem in which one may not.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Problem {
     /// The resources that nodes have and replicas need.
     pub resources: Vec<Resource>,
@@ -33,7 +35,7 @@ pub struct Problem {
 }
 
 /// A resource that nodes have an amount of.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Resource {
     /// True if a replica that has moved also uses it on the node that it left.
     pub transient: bool,
@@ -44,7 +46,7 @@ pub struct Resource {
 }
 
 /// A node that replicas can be on.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Node {
     /// The capacity for each resource, which must not be exceeded.
     pub capacity: Box<[i64]>,
@@ -55,7 +57,7 @@ pub struct Node {
 }
 
 /// A cost of `weight` × max(0, `target` × free(`of`) − free(`against`)) on every node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Balance {
     /// The resource whose free units are of little use alone.
     pub of: u32,
@@ -68,7 +70,7 @@ pub struct Balance {
 }
 
 /// A way to divide the nodes into domains.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Label {
     /// The domain of each node, or [`NO_DOMAIN`].
     pub domain_of: Vec<u32>,
@@ -77,7 +79,7 @@ pub struct Label {
 }
 
 /// A kind of identical replicas.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Kind {
     /// The service that the replicas belong to.
     pub service: u32,
@@ -114,7 +116,7 @@ impl Default for Kind {
 }
 
 /// A preference: each replica in this domain takes `points` off the cost.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Gain {
     /// The label that divides the nodes into domains.
     pub label: u32,
@@ -125,7 +127,7 @@ pub struct Gain {
 }
 
 /// The rules of a group of replicas.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Service {
     /// The most replicas in a domain.
     pub limits: Vec<Limit>,
@@ -147,7 +149,7 @@ pub struct Service {
 
 /// Traffic with another service. A domain with a replicas of this service and b of the other takes min(a × `own`,
 /// b × `theirs`) off the cost: the traffic that can stay in it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Traffic {
     /// The other service, which must not be this one.
     pub service: u32,
@@ -160,7 +162,7 @@ pub struct Traffic {
 }
 
 /// A limit of `max` replicas of the service in each domain. None may be on a node without the label.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Limit {
     /// The label that divides the nodes into domains.
     pub label: u32,
@@ -170,7 +172,7 @@ pub struct Limit {
 
 /// A minimum of `count` domains that have a replica of the service. While not all replicas are placed, one domain for
 /// each placed replica is enough.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MinDomains {
     /// The label that divides the nodes into domains.
     pub label: u32,
@@ -179,7 +181,7 @@ pub struct MinDomains {
 }
 
 /// A limit for the difference between the numbers of replicas in the eligible domains. No replica may be on a node without the label.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Skew {
     /// The label that divides the nodes into domains.
     pub label: u32,
@@ -191,7 +193,7 @@ pub struct Skew {
 
 /// A cost of unequal numbers. A domain with k replicas costs `step` × k (k − 1) / 2. A replica on a node without the
 /// label costs `step` × the number of replicas that the service has.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Even {
     /// The label that divides the nodes into domains.
     pub label: u32,
@@ -200,7 +202,7 @@ pub struct Even {
 }
 
 /// Another service, and the label whose domains matter for the rule.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Link {
     /// The other service.
     pub service: u32,
@@ -209,7 +211,7 @@ pub struct Link {
 }
 
 /// A replica to place.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Replica {
     /// The replica's kind.
     pub kind: u32,
@@ -220,7 +222,7 @@ pub struct Replica {
 }
 
 /// The cost of replicas that are not on the node that they started on.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Moves {
     /// The cost for each unit of [`Kind::move_cost`] of every moved replica.
     pub replica: i64,

@@ -54,14 +54,12 @@ pub enum SolverChoice {
     Search,
     /// Simulated bifurcation on Ising models of parts of the layout.
     Bifurcation,
-    /// The quantum approximate optimisation algorithm, simulated, on very small parts.
-    Qaoa,
 }
 
 impl SolverChoice {
     /// All choices, each with its word.
-    pub const ALL: [(&'static str, Self); 4] =
-        [("auto", Self::Auto), ("search", Self::Search), ("bifurcation", Self::Bifurcation), ("qaoa", Self::Qaoa)];
+    pub const ALL: [(&'static str, Self); 3] =
+        [("auto", Self::Auto), ("search", Self::Search), ("bifurcation", Self::Bifurcation)];
 }
 
 /// The treatment of nodes that show signs of failing.

@@ -55,11 +55,6 @@ pub enum Run {
     Gateway {},
     /// Icefield's own proxy, for [`crate::Spec::mesh`].
     Mesh {},
-    /// Icefield's own simulator of quantum circuits, as `icefield quantum run` declares it.
-    Quantum {
-        /// The files with its task.
-        package: Package,
-    },
 }
 
 impl Run {
@@ -74,7 +69,6 @@ impl Run {
             Self::Microvm(_) => "microvm",
             Self::Gateway {} => "gateway",
             Self::Mesh {} => "mesh",
-            Self::Quantum { .. } => "quantum",
         }
     }
 
@@ -92,7 +86,7 @@ impl Run {
     /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
     pub fn needs_of_driver(driver: &str) -> Option<&'static str> {
         Some(match driver {
-            "gateway" | "mesh" | "quantum" => "a newer version",
+            "gateway" | "mesh" => "a newer version",
             "nix" => "Nix",
             "nixos" => "Nix, and the option --systemd system",
             "container" => "Podman (Debian: apt install podman slirp4netns)",
@@ -137,7 +131,7 @@ impl Run {
         match self {
             Self::Exec { command } | Self::Package { command, .. } | Self::Nix { command, .. } => command,
             Self::Container(container) => &container.command,
-            Self::Nixos { .. } | Self::Microvm(_) | Self::Gateway {} | Self::Mesh {} | Self::Quantum { .. } => &[],
+            Self::Nixos { .. } | Self::Microvm(_) | Self::Gateway {} | Self::Mesh {} => &[],
         }
     }
 
@@ -158,14 +152,14 @@ impl Run {
             Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
             Self::Container(container) => Some(&mut container.closures),
             Self::Microvm(machine) => Some(&mut machine.closures),
-            Self::Exec { .. } | Self::Package { .. } | Self::Gateway {} | Self::Mesh {} | Self::Quantum { .. } => None,
+            Self::Exec { .. } | Self::Package { .. } | Self::Gateway {} | Self::Mesh {} => None,
         }
     }
 
     /// Returns the packages that the declaration names. The parts of an image are not among them.
     pub fn packages(&self) -> Vec<&Package> {
         match self {
-            Self::Package { package, .. } | Self::Quantum { package } => vec![package],
+            Self::Package { package, .. } => vec![package],
             Self::Container(container) => {
                 let packages = container.mounts.values().filter_map(|mount| match mount {
                     ContainerMount::Package { package } => Some(package),
@@ -181,7 +175,7 @@ impl Run {
     /// Returns the [`Self::packages`] for replacing them.
     pub fn packages_mut(&mut self) -> Vec<&mut Package> {
         match self {
-            Self::Package { package, .. } | Self::Quantum { package } => vec![package],
+            Self::Package { package, .. } => vec![package],
             Self::Container(container) => {
                 let packages = container.mounts.values_mut().filter_map(|mount| match mount {
                     ContainerMount::Package { package } => Some(package),
@@ -199,7 +193,7 @@ impl Run {
     /// Returns the closure or package with the program for nodes of `system`. `None` if it has none, or that is not built yet.
     pub fn path_on(&self, system: &str) -> Option<&StorePath> {
         match self {
-            Self::Package { package, .. } | Self::Quantum { package } => package.stored(),
+            Self::Package { package, .. } => package.stored(),
             _ => self.closures()?.get(system),
         }
     }

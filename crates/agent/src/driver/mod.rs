@@ -10,7 +10,6 @@ mod nix;
 mod nixos;
 mod package;
 mod proxy;
-mod quantum;
 pub(crate) mod sandbox;
 mod search;
 
@@ -46,7 +45,6 @@ const DRIVERS: &[&dyn Driver] = &[
     &microvm::CONTAINER_FIRECRACKER,
     &proxy::ProxyDriver::Gateway,
     &proxy::ProxyDriver::Mesh,
-    &quantum::QuantumDriver,
 ];
 
 /// The contract between the agent and the code for one kind of unit.

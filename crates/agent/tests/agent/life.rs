@@ -48,7 +48,7 @@ async fn a_replica_starts_and_is_healthy() {
     assert_eq!(beat.generation.get(), 1);
     assert_eq!(
         crate::fixture::plain_drivers(&beat),
-        ["exec", "package", "gateway", "mesh", "quantum", "user:*", "groups", "capabilities"]
+        ["exec", "package", "gateway", "mesh", "user:*", "groups", "capabilities"]
     );
 }
 

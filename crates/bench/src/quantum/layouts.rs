@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use icefield_ising::{Bifurcation, Control, Qaoa};
+use icefield_ising::{Bifurcation, Control};
+use icefield_quantum::Qaoa;
 use icefield_search::{
     Annealing, Effort, Even, Kind, Label, Moves, Node, Problem, Random, Replica, Resource, Service, Solver, Traffic,
     evaluate,
@@ -26,7 +27,7 @@ const BY_ZONE: u32 = 1;
 
 /// Each solver, and the control that belongs to it.
 const SOLVERS: [(&dyn Solver, Option<Control>); 3] =
-    [(&Annealing, None), (&Bifurcation, Some(Control::ForBifurcation)), (&Qaoa, Some(Control::ForQaoa))];
+    [(&Annealing, None), (&Bifurcation, Some(Bifurcation::CONTROL)), (&Qaoa, Some(Qaoa::CONTROL))];
 
 /// The costs that each solver reaches on each problem.
 #[derive(Debug, Serialize)]

@@ -1,9 +1,12 @@
+mod external;
+
 use std::collections::BTreeMap;
 
 use icefield_api::{MeasuredInputs, RebalanceProposal, SCHEMA, SolverOutcome};
 use icefield_placement::{Change, Cost, Effort, Engine, Improvement, Solver, SolverResult};
 use icefield_spec::ServiceName;
 
+pub use self::external::{LayoutError, export_problem, propose_layout};
 use super::demands::Demands;
 use super::desired_replicas::DesiredReplicas;
 use super::fitting::{Displaced, fitting};
@@ -52,6 +55,9 @@ pub enum SearchRefusal {
     /// The placement is about to change.
     #[error("replicas are being placed at the moment; try again in a second")]
     Placing,
+    /// The problem cannot be expressed in numbers.
+    #[error("the placement costs overflow 64 bits; lower the weights in the spec")]
+    Overflow,
 }
 
 /// Searches for a better layout, and for room for the expected replicas.
@@ -59,18 +65,7 @@ pub enum SearchRefusal {
 /// # Errors
 /// The state does not allow a rebalancing now.
 pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRefusal> {
-    if state.spec.is_none() {
-        return Err(SearchRefusal::NoSpec);
-    }
-    if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_under_way()) {
-        return Err(SearchRefusal::Rollout(name.clone()));
-    }
-    if let Some(rebalance) = &state.rebalance {
-        return Err(SearchRefusal::Rebalancing { left: rebalance.left.len(), moves: rebalance.moves });
-    }
-    if !engine(state, UnjoinedNodes::Absent).solve().changes.is_empty() {
-        return Err(SearchRefusal::Placing);
-    }
+    ensure_settled(state)?;
     let state = &without_reservations(state);
     let proposal = search_with(state, search, search.outlook, None);
     if proposal.reservations.is_empty() || check(state, &proposal.changes).is_ok() {
@@ -83,6 +78,23 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
         unreserved,
         ..search_with(state, &Search { stop: &|| false, ..*search }, &outlook, Some(100_000))
     })
+}
+
+/// Checks that nothing else is about to move replicas.
+fn ensure_settled(state: &State) -> Result<(), SearchRefusal> {
+    if state.spec.is_none() {
+        return Err(SearchRefusal::NoSpec);
+    }
+    if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_under_way()) {
+        return Err(SearchRefusal::Rollout(name.clone()));
+    }
+    if let Some(rebalance) = &state.rebalance {
+        return Err(SearchRefusal::Rebalancing { left: rebalance.left.len(), moves: rebalance.moves });
+    }
+    if !engine(state, UnjoinedNodes::Absent).solve().changes.is_empty() {
+        return Err(SearchRefusal::Placing);
+    }
+    Ok(())
 }
 
 /// Returns the state as a new plan finds it, which replaces all reservations.
@@ -101,15 +113,26 @@ fn search_with(state: &State, search: &Search<'_>, outlook: &Outlook, steps: Opt
         stop: search.stop,
         spent: Some(search.spent),
     };
-    let Improvement { mut changes, before, after, results, winner, .. } = engine.improve_with(search.solvers, &effort);
-    let reservations = placeholders.reserve(&mut changes, outlook.until);
+    let improvement = engine.improve_with(search.solvers, &effort);
     let outcome = |result: &SolverResult| SolverOutcome {
         solver: result.solver.to_owned(),
         cost: result.cost.map(Cost::points),
         moves: u32::try_from(result.moves).unwrap_or(u32::MAX),
-        won: Some(result.solver) == winner,
+        won: Some(result.solver) == improvement.winner,
     };
-    let solvers: Vec<SolverOutcome> = results.iter().map(outcome).collect();
+    let solvers = improvement.results.iter().map(outcome).collect();
+    to_proposal(state, outlook, &placeholders, improvement, solvers)
+}
+
+fn to_proposal(
+    state: &State,
+    outlook: &Outlook,
+    placeholders: &Placeholders,
+    improvement: Improvement,
+    solvers: Vec<SolverOutcome>,
+) -> RebalanceProposal {
+    let Improvement { mut changes, before, after, .. } = improvement;
+    let reservations = placeholders.reserve(&mut changes, outlook.until);
     if let Some(credit) = credit(before.points(), &solvers) {
         changes.iter_mut().for_each(|change| change.reason = format!("{}; {credit}", change.reason));
     }

@@ -51,7 +51,7 @@ pub use config::Config;
 pub use fitting::Displaced;
 pub use health::{every, lease};
 pub use holders::promise;
-pub use improve::{Search, SearchRefusal, check, propose};
+pub use improve::{LayoutError, Search, SearchRefusal, check, export_problem, propose, propose_layout};
 pub use offline::place_offline;
 pub use outlook::Outlook;
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};

@@ -10,6 +10,7 @@ mod daemons;
 mod declare;
 mod drains;
 mod evacuations;
+mod external_solvers;
 mod health;
 mod jobs;
 mod large;

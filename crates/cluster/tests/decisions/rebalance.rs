@@ -41,7 +41,7 @@ fn end(world: &mut World) -> String {
 }
 
 /// Returns a cluster of three nodes whose replicas are all on two of them.
-fn crowded(spec: Spec) -> World {
+pub(crate) fn crowded(spec: Spec) -> World {
     let mut world = World::new(3);
     // A node can be cordoned only after it has joined.
     world.run(1_000);

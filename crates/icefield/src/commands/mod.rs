@@ -40,7 +40,6 @@ pub(crate) mod naming;
 pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod proxy;
-pub(crate) mod quantum;
 pub(crate) mod reach;
 pub(crate) mod rebalance;
 pub(crate) mod recover;

@@ -1,3 +1,4 @@
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -15,7 +16,7 @@ use crate::paint::style;
 use crate::platform::{Intent, OnArgs, Platform, kubernetes, unsupported};
 use crate::render::LiveText;
 use crate::status_follower::StatusFollower;
-use crate::{connect, output, render};
+use crate::{addon, connect, output, render};
 
 /// Moves replicas to make better use of the nodes
 ///
@@ -32,9 +33,10 @@ pub(crate) struct RebalanceArgs {
     /// The largest number of replicas to move [default: a tenth of them, and at least 10]
     #[arg(long, value_name = "N")]
     moves: Option<u32>,
-    /// The solver; auto runs all side by side and takes the best valid layout [default: search]
+    /// The solver; auto runs search and bifurcation side by side and takes the best valid layout; qaoa runs on this machine,
+    /// and needs the add-on icefield-quantum [default: search]
     #[arg(long, value_parser = solver(), conflicts_with = "on")]
-    solver: Option<SolverChoice>,
+    solver: Option<SolverArg>,
     /// Reserve room for the replicas that services with auto() are expected to need within this time
     #[arg(long, value_name = "TIME", conflicts_with = "on")]
     ahead: Option<Millis>,
@@ -56,11 +58,23 @@ pub(crate) struct RebalanceArgs {
     on: OnArgs,
 }
 
-fn solver() -> impl TypedValueParser<Value = SolverChoice> {
-    let find = |word: String| {
-        SolverChoice::ALL.into_iter().find(|(own, _)| *own == word).map(|(_, choice)| choice).ok_or("no such solver")
+/// The value of `--solver`.
+#[derive(Debug, Clone, Copy)]
+enum SolverArg {
+    /// Solvers that the leader runs.
+    BuiltIn(SolverChoice),
+    /// The solver of the quantum add-on, which runs on this machine.
+    Qaoa,
+}
+
+fn solver() -> impl TypedValueParser<Value = SolverArg> {
+    let all = || {
+        let built_in = SolverChoice::ALL.map(|(word, choice)| (word, SolverArg::BuiltIn(choice)));
+        built_in.into_iter().chain([("qaoa", SolverArg::Qaoa)])
     };
-    PossibleValuesParser::new(SolverChoice::ALL.map(|(word, _)| word)).try_map(find)
+    let find =
+        move |word: String| all().find(|(own, _)| *own == word).map(|(_, solver)| solver).ok_or("no such solver");
+    PossibleValuesParser::new(all().map(|(word, _)| word)).try_map(find)
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8, CommandError> {
@@ -85,13 +99,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
             output::line("nothing is being rebalanced any more, and no room is reserved")?;
             return Ok(0);
         }
-        let request = RebalanceRequest {
-            seconds: Some(arguments.seconds),
-            moves: arguments.moves,
-            solver: arguments.solver,
-            ahead: arguments.ahead,
+        let proposal = match arguments.solver.unwrap_or(SolverArg::BuiltIn(SolverChoice::default())) {
+            SolverArg::BuiltIn(solver) => {
+                let RebalanceArgs { seconds, moves, ahead, .. } = *arguments;
+                let request = RebalanceRequest { seconds: Some(seconds), moves, solver: Some(solver), ahead };
+                client.rebalance(&request).await?
+            }
+            SolverArg::Qaoa => propose_with_qaoa(cluster, arguments)?,
         };
-        let proposal = client.rebalance(&request).await?;
         if arguments.json.json {
             output::json(&proposal)?;
             return Ok(0);
@@ -108,6 +123,28 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
         }
         start(&client, proposal, arguments).await
     })
+}
+
+/// Runs `icefield quantum propose`, and returns the proposal that the leader has made of its layout.
+fn propose_with_qaoa(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<RebalanceProposal, CommandError> {
+    let output = addon::command("quantum")?
+        .arg("propose")
+        .args(cluster.server.iter().map(|url| format!("--server={url}")))
+        .arg(format!("--seconds={}", arguments.seconds))
+        .args(arguments.moves.map(|moves| format!("--moves={moves}")))
+        .args(arguments.ahead.map(|ahead| format!("--ahead={ahead}")))
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(|error| CommandError::caused_by("cannot run icefield-quantum", &error))?;
+    match output.status.code() {
+        Some(0) => serde_json::from_slice(&output.stdout).map_err(|error| {
+            CommandError::caused_by("icefield-quantum printed an invalid proposal", &error)
+                .hint("install the same version of the add-on as of icefield")
+        }),
+        // The add-on has printed its own error.
+        Some(1) => Err(CommandError::silent()),
+        _ => Err(CommandError::new(format!("icefield-quantum failed: {}", output.status))),
+    }
 }
 
 async fn start(client: &Client, proposal: RebalanceProposal, arguments: &RebalanceArgs) -> Result<u8, CommandError> {

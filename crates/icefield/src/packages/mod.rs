@@ -11,7 +11,8 @@ use icefield_cache::{Packages, StoreDir};
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
 pub(crate) use self::folder::within;
-pub(crate) use self::send::{SendError, send, send_from};
+pub(crate) use self::send::send_from;
+pub use self::send::{SendError, send};
 use crate::building::BuildFailure;
 use crate::command_error::CommandError;
 use crate::home::home;
@@ -49,10 +50,7 @@ pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, Build
                     Package::Download { url, sha256 } => download::pack(&packages, url, sha256.as_deref()),
                     Package::Stored { .. } => continue,
                 };
-                let path = packed.and_then(|path| {
-                    let path = StoreDir::packages().join(&path).parse::<StorePath>();
-                    path.map_err(|error| CommandError::caused_by("the files cannot be named", &error))
-                });
+                let path = packed.and_then(|path| path_in_cluster(&path));
                 let path = path.map_err(|error| {
                     let error = error.cause(format!("{name} comes with these files"));
                     BuildFailure { error, watched: watched.clone() }
@@ -64,6 +62,23 @@ pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, Build
         **package = Package::Stored { path };
     }
     Ok(watched)
+}
+
+/// Packs all files of a directory, for a spec that a program generates. [`send`] uploads the package.
+///
+/// # Errors
+/// The files cannot be read or stored, or exceed the size limit of a package.
+pub fn pack_directory(directory: &Path) -> Result<Package, CommandError> {
+    let packed = open()?.pack(directory, &mut |_| true);
+    let path =
+        packed.map_err(|error| CommandError::caused_by(format!("cannot pack {}", directory.display()), &error))?;
+    delete_old();
+    Ok(Package::Stored { path: path_in_cluster(&path)? })
+}
+
+fn path_in_cluster(path: &icefield_cache::StorePath) -> Result<StorePath, CommandError> {
+    let path = StoreDir::packages().join(path).parse::<StorePath>();
+    path.map_err(|error| CommandError::caused_by("the files cannot be named", &error))
 }
 
 /// Deletes the packages that have not been used lately. What stays is deleted another time.

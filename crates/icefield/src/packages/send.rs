@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The reason why a package could not be sent.
 #[derive(Debug)]
-pub(crate) enum SendError {
+pub enum SendError {
     /// The cluster did not accept it.
     Client(ClientError),
     /// It cannot be read here, or is not on most servers in time.
@@ -37,7 +37,7 @@ impl From<SendError> for CommandError {
 }
 
 /// Sends the packages of `spec` that were packed here, unless the cluster has them. `report` receives a line for each that is sent.
-pub(crate) async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
+pub async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
     let paths = packages_of(spec);
     if paths.is_empty() {
         return Ok(());

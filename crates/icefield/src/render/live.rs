@@ -5,19 +5,19 @@ use crate::paint::safe_for_terminal;
 
 /// Text that is redrawn in place on a terminal. Elsewhere, it is written again after each change.
 #[derive(Debug)]
-pub(crate) struct LiveText {
+pub struct LiveText {
     term: Term,
     shown: Vec<String>,
 }
 
 impl LiveText {
     /// Creates an empty text.
-    pub(crate) fn new(term: Term) -> Self {
+    pub fn new(term: Term) -> Self {
         Self { term, shown: Vec::new() }
     }
 
     /// Returns true if text is redrawn in place.
-    pub(crate) fn is_live(&self) -> bool {
+    pub fn is_live(&self) -> bool {
         self.term.is_term()
     }
 
@@ -27,7 +27,7 @@ impl LiveText {
     }
 
     /// Replaces the text that is shown.
-    pub(crate) fn show(&mut self, text: &str) -> Result<(), CommandError> {
+    pub fn show(&mut self, text: &str) -> Result<(), CommandError> {
         let width = if self.is_live() { usize::from(self.term.size().1) } else { usize::MAX };
         let lines: Vec<String> = text.lines().map(|line| truncate_str(line, width, "…").into_owned()).collect();
         if lines == self.shown {

@@ -1,5 +1,6 @@
 //! Tests of the public interface: models and samplers against brute force, and solvers against the independent checker.
 
+mod contract;
 mod models;
 #[path = "../../../search/src/sample.rs"]
 mod sample;

@@ -1,28 +1,11 @@
 //! Models and samplers, compared with all settings of a few spins.
 
-use icefield_ising::{
-    Coupling, Dynamics, InvalidModel, Ising, QaoaCircuit, Qubo, Sampler, SimulatedBifurcation, SpinAnnealing, Spins,
-};
+use icefield_ising::{Coupling, Dynamics, InvalidModel, Ising, Qubo, Sampler, SimulatedBifurcation, SpinAnnealing};
 use icefield_search::Random;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-fn settings(spins: usize) -> impl Iterator<Item = Spins> {
-    (0..1 << spins).map(move |bits| (0..spins).map(|spin| bits >> spin & 1 == 1).collect())
-}
-
-/// Returns a model with random fields and couplings of up to `unit`.
-fn glass(spins: u32, seed: u64, unit: f32) -> Ising {
-    let mut random = Random::new(seed);
-    let mut weight = || unit * (2.0 * random.fraction() as f32 - 1.0);
-    let pairs = (0..spins).flat_map(|a| (0..a).map(move |b| [a, b]));
-    let couplings: Vec<Coupling> = pairs.map(|spins| Coupling { spins, weight: weight() }).collect();
-    Ising::new((0..spins).map(|_| weight()).collect(), &couplings).unwrap()
-}
-
-fn lowest(model: &Ising, settings: impl IntoIterator<Item = Spins>) -> f64 {
-    settings.into_iter().map(|setting| model.energy(&setting)).fold(f64::INFINITY, f64::min)
-}
+use crate::contract::{check_sampler, glass, lowest, settings};
 
 fn classical_samplers() -> [Box<dyn Sampler>; 3] {
     let discrete =
@@ -77,34 +60,8 @@ fn classical_samplers_find_the_ground_state_in_any_unit() {
 }
 
 #[test]
-fn qaoa_beats_uniform_sampling_and_tuning_helps() {
-    for seed in 0..3 {
-        let model = glass(6, seed, 1.0);
-        let ground = lowest(&model, settings(6));
-        let energies = |trials| -> Vec<f64> {
-            let shots = QaoaCircuit::new(2, trials, 2000).sample(&model, &mut Random::new(seed), &|| false);
-            shots.iter().map(|shot| model.energy(shot)).collect()
-        };
-        let mean = |energies: &[f64]| energies.iter().sum::<f64>() / 2000.0;
-        let tuned = energies(40);
-        // Uniform sampling has the mean energy 0, and finds the ground state once in 64 shots.
-        assert!(mean(&tuned) < 0.55 * ground, "{} against {ground}", mean(&tuned));
-        assert!(tuned.iter().filter(|energy| **energy == ground).count() > 5 * 2000 / 64);
-        assert!(mean(&tuned) < mean(&energies(0)));
-    }
-}
-
-#[test]
-fn qaoa_leaves_large_models_alone() {
-    let model = glass(QaoaCircuit::MOST_QUBITS as u32 + 1, 1, 1.0);
-    assert!(QaoaCircuit::new(1, 1, 1).sample(&model, &mut Random::new(1), &|| false).is_empty());
-}
-
-#[test]
 fn samplers_stop_when_told_and_take_an_empty_model() {
-    let circuits = [2, 0].map(|layers| Box::new(QaoaCircuit::new(layers, 2, 1)) as Box<dyn Sampler>);
-    for mut sampler in classical_samplers().into_iter().chain(circuits) {
-        assert!(sampler.sample(&glass(4, 1, 1.0), &mut Random::new(1), &|| true).is_empty());
-        assert!(sampler.sample(&glass(0, 1, 1.0), &mut Random::new(1), &|| false).iter().all(Vec::is_empty));
+    for mut sampler in classical_samplers() {
+        check_sampler(&mut *sampler);
     }
 }

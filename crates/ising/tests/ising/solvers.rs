@@ -1,47 +1,13 @@
-//! The solvers' contract, judged by the independent checker.
+//! The solver `bifurcation` and its control, judged by the independent checker.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
-use icefield_ising::{Bifurcation, Control, Qaoa};
-use icefield_search::{
-    Cost, Effort, Gain, Improved, Kind, Label, Node, Problem, Random, Replica, Resource, Rule, Service, Solver,
-    evaluate,
-};
+use icefield_ising::Bifurcation;
+use icefield_search::Solver;
 use proptest::prelude::*;
 
-use crate::sample::{Draw, draws, problem};
+use crate::contract::{check_contract, preferring, solve, verdict};
+use crate::sample::draws;
 
-const SOLVERS: [&dyn Solver; 3] = [&Bifurcation, &Qaoa, &Control::ForBifurcation];
-
-fn solve(solver: &dyn Solver, problem: &Problem, start: &[Option<u32>], threads: usize, steps: u64) -> Improved {
-    let effort = Effort { seed: 1, threads, steps: Some(steps), stop: &|| false, spent: None };
-    solver.improve(problem, start, &effort, &mut |_| ()).unwrap()
-}
-
-/// Returns by how much capacities are exceeded and other rules are broken, and the cost.
-fn verdict(problem: &Problem, layout: &[Option<u32>]) -> (i64, i64, Cost) {
-    let (cost, violations) = evaluate(problem, layout).unwrap();
-    let sum = |capacity: bool| {
-        let of_rule = violations.iter().filter(|found| matches!(found.rule, Rule::Capacity { .. }) == capacity);
-        of_rule.map(|found| found.by).sum()
-    };
-    (sum(true), sum(false), cost)
-}
-
-fn check_contract(solver: &dyn Solver, draw: &mut Draw, steps: u64) {
-    let problem = problem(draw);
-    let start: Vec<Option<u32>> = problem.replicas.iter().map(|_| draw.place(&problem)).collect();
-    let threads = 1 + draw.below(2);
-    let found = solve(solver, &problem, &start, threads, steps);
-    let (excess, broken, cost) = verdict(&problem, &start);
-    let (excess_after, broken_after, cost_after) = verdict(&problem, &found.assignment);
-    assert_eq!(found.cost, cost_after);
-    assert!(excess_after <= excess && broken_after <= broken && cost_after <= cost);
-    for (replica, (from, to)) in problem.replicas.iter().zip(start.iter().zip(&found.assignment)) {
-        assert!(from == to || replica.movable && to.is_some());
-    }
-    assert_eq!(found, solve(solver, &problem, &start, threads, steps));
-}
+pub(crate) const SOLVERS: [&dyn Solver; 2] = [&Bifurcation, &Bifurcation::CONTROL];
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
@@ -53,94 +19,17 @@ proptest! {
 
     #[test]
     fn random_samples_cannot_break_the_contract(mut draw in draws()) {
-        check_contract(&Control::ForBifurcation, &mut draw, 30_000);
+        check_contract(&Bifurcation::CONTROL, &mut draw, 30_000);
     }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(20))]
-
-    #[test]
-    fn qaoa_keeps_the_contract(mut draw in draws()) {
-        check_contract(&Qaoa, &mut draw, 2_000);
-    }
-}
-
-/// Returns replicas that fill the nodes to four fifths, each with up to `points` for one random zone of two, and a start.
-fn preferring(replicas: u32, nodes: u32, points: i64) -> (Problem, Vec<Option<u32>>) {
-    let mut random = Random::new(5);
-    let capacity = [i64::from(replicas / nodes) * 5 / 4];
-    let kind = |service| {
-        let gain = Gain { label: 0, domain: random.below(2) as u32, points: points / (1 + random.below(3) as i64) };
-        Kind { service, need: [1].into(), gains: vec![gain], ..Kind::default() }
-    };
-    let problem = Problem {
-        resources: vec![Resource { transient: false, load_weight: 0, fills: true }],
-        nodes: vec![Node { capacity: capacity.into(), comfort: capacity.into(), size: 1_000_000 }; nodes as usize],
-        labels: vec![Label { domain_of: (0..nodes).map(|node| node % 2).collect(), domains: 2 }],
-        kinds: (0..replicas).map(kind).collect(),
-        services: vec![Service::default(); replicas as usize],
-        replicas: (0..replicas).map(|kind| Replica { kind, start: Some(kind % nodes), movable: true }).collect(),
-        ..Problem::default()
-    };
-    let start = problem.replicas.iter().map(|replica| replica.start).collect();
-    (problem, start)
 }
 
 #[test]
-fn each_solver_gains_more_than_its_control_in_as_many_rounds() {
+fn bifurcation_gains_more_than_its_control_in_as_many_rounds() {
     let (problem, start) = preferring(400, 4, 600);
     let before = verdict(&problem, &start).2.amount;
     let gain = |solver, steps| before - solve(solver, &problem, &start, 1, steps).cost.amount;
-    let (own, control) = (gain(&Bifurcation, 45_000), gain(&Control::ForBifurcation, 45_000));
+    let (own, control) = (gain(&Bifurcation, 45_000), gain(&Bifurcation::CONTROL, 45_000));
     assert!(own > control * 3 / 2, "{own} against {control}");
-    let (own, control) = (gain(&Qaoa, 50_000), gain(&Control::ForQaoa, 50_000));
-    assert!(own > control, "{own} against {control}");
-}
-
-#[test]
-fn huge_costs_are_improved_and_reported() {
-    let (problem, start) = preferring(8, 2, 250_000_000_000_000_000);
-    for solver in SOLVERS {
-        let mut costs = vec![verdict(&problem, &start).2];
-        let effort = Effort { seed: 1, threads: 1, steps: Some(5_000), stop: &|| false, spent: None };
-        let found = solver.improve(&problem, &start, &effort, &mut |progress| costs.push(progress.cost)).unwrap();
-        assert!(costs.len() > 1 && costs.is_sorted_by(|a, b| a > b), "{}: {costs:?}", solver.name());
-        assert_eq!((costs.last(), verdict(&problem, &found.assignment)), (Some(&found.cost), (0, 0, found.cost)));
-    }
-}
-
-#[test]
-fn nothing_to_move_ends_without_a_limit() {
-    let effort = Effort { seed: 1, threads: 1, steps: None, stop: &|| false, spent: None };
-    let (mut fixed, start) = preferring(4, 2, 6);
-    fixed.replicas.iter_mut().for_each(|replica| replica.movable = false);
-    for solver in SOLVERS {
-        assert_eq!(solver.improve(&fixed, &start, &effort, &mut |_| ()).unwrap().assignment, start);
-        assert_eq!(solver.improve(&Problem::default(), &[], &effort, &mut |_| ()).unwrap().steps, 0);
-        assert!(solver.improve(&fixed, &[], &effort, &mut |_| ()).is_err());
-    }
-}
-
-#[test]
-fn a_single_node_takes_the_unplaced_replicas() {
-    let (problem, _) = preferring(3, 1, 6);
-    for solver in SOLVERS {
-        assert_eq!(solve(solver, &problem, &[None, Some(0), None], 1, 30_000).assignment, [Some(0); 3]);
-    }
-}
-
-#[test]
-fn a_stop_at_any_point_leaves_a_valid_layout_and_no_further_round() {
-    let (problem, start) = preferring(40, 4, 6);
-    for (solver, calls) in SOLVERS.into_iter().flat_map(|solver| (0..100).step_by(3).map(move |at| (solver, at))) {
-        let asked = AtomicU32::new(0);
-        let stop = || asked.fetch_add(1, Ordering::Relaxed) >= calls;
-        let effort = Effort { seed: 1, threads: 1, steps: None, stop: &stop, spent: None };
-        let found = solver.improve(&problem, &start, &effort, &mut |_| ()).unwrap();
-        assert_eq!(verdict(&problem, &found.assignment), (0, 0, found.cost));
-        assert!(asked.into_inner() <= calls + 3);
-    }
 }
 
 #[test]

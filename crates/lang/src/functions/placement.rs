@@ -56,7 +56,7 @@ pub(crate) static PLACEMENT: Function = Function {
                 "solver",
                 "\"auto\"",
                 "None",
-                "With rebalance: \"search\" (the default), \"bifurcation\", \"qaoa\", or \"auto\" for all side by side.",
+                "With rebalance: \"search\" (the default), \"bifurcation\", or \"auto\" for all side by side.",
             ),
         ],
         example: "placement(transient = [\"disk\"], soft_reserve = {\"memory\": 3})",

@@ -38,7 +38,6 @@ impl Compiler<'_> {
             Run::Microvm(_) => {
                 self.findings.refuse("microvm()", "a pod cannot boot a system; use container(isolation = \"vm\")");
             }
-            Run::Quantum { .. } => self.findings.refuse("a quantum run", "only an agent can run it"),
             Run::Gateway {} | Run::Mesh {} => {}
         }
         self.process(workload, variables, pod);

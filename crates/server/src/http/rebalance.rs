@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    ErrorCode, RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
+    ErrorCode, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
+    RebalanceRequest, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
 };
 use icefield_cluster::Command;
-use icefield_cluster::reconcile::{Search, check, propose};
+use icefield_cluster::reconcile::{LayoutError, Search, check, export_problem, propose, propose_layout};
 use icefield_cluster::state::{RESERVATIONS, Rebalance, RebalanceStep};
-use icefield_ising::{Bifurcation, Qaoa};
+use icefield_ising::Bifurcation;
 use icefield_placement::{Annealing, Solver};
-use icefield_spec::{SolverChoice, Spec};
+use icefield_spec::{Millis, SolverChoice, Spec};
 
 use super::app::App;
 use super::blocking::blocking;
@@ -37,9 +38,7 @@ pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize)
         let longest = RebalanceRequest::LONGEST;
         return Err(Failure::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
     }
-    if ahead > RebalanceRequest::FURTHEST {
-        return Err(Failure::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
-    }
+    check_ahead(ahead)?;
     // Only one search runs at a time, because each may use all processors.
     let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
         return Err(conflict("a better layout is being looked for already; try again when that is done"));
@@ -63,11 +62,46 @@ pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize)
 /// Returns the solvers of a choice. Of equal layouts, that of the first wins.
 fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
     match choice {
-        SolverChoice::Auto => &[&Annealing, &Bifurcation, &Qaoa],
+        SolverChoice::Auto => &[&Annealing, &Bifurcation],
         SolverChoice::Search => &[&Annealing],
         SolverChoice::Bifurcation => &[&Bifurcation],
-        SolverChoice::Qaoa => &[&Qaoa],
     }
+}
+
+fn check_ahead(ahead: Millis) -> Result<(), Failure> {
+    if ahead > RebalanceRequest::FURTHEST {
+        return Err(Failure::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
+    }
+    Ok(())
+}
+
+/// Returns the placement problem for an external solver.
+pub(crate) async fn problem(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RebalanceProblemRequest>,
+) -> Result<Json<RebalanceProblem>, Failure> {
+    let RebalanceProblemRequest { ahead } = body.parse().await?;
+    check_ahead(ahead)?;
+    let state = app.state().await?;
+    let outlook = monitoring::outlook(&app, &state, ahead).await?;
+    blocking(move || export_problem(&state, &outlook, ahead)).await?.map(Json).map_err(conflict)
+}
+
+/// Checks an external solver's layout, and turns it into a proposal.
+pub(crate) async fn layout(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RebalanceLayout>,
+) -> Result<Json<RebalanceProposal>, Failure> {
+    let request = body.parse().await?;
+    check_ahead(request.basis.ahead)?;
+    let state = app.state().await?;
+    let outlook = monitoring::outlook(&app, &state, request.basis.ahead).await?;
+    blocking(move || propose_layout(&state, outlook, request)).await?.map(Json).map_err(|error| match error {
+        LayoutError::Malformed(_) | LayoutError::Rejected | LayoutError::NeedsExpectedReplicas => {
+            Failure::invalid(error.to_string())
+        }
+        LayoutError::Refused(_) | LayoutError::Stale(_) => conflict(error),
+    })
 }
 
 /// Starts to carry out a proposal.

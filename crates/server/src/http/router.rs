@@ -32,6 +32,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(Plan, specs::plan),
         route(Apply, specs::apply),
         route(ProposeRebalance, rebalance::look),
+        route(GetRebalanceProblem, rebalance::problem),
+        route(ProposeLayout, rebalance::layout),
         route(StartRebalance, rebalance::start),
         route(StopRebalance, rebalance::stop),
         route(GetHistory, specs::history),

@@ -3,7 +3,7 @@
 use icefield_api::ErrorCode;
 use icefield_cluster::state::{AUTOSCALED, CLOCKS, MEASURED_TRAFFIC, RESERVATIONS};
 use icefield_plan::{RECEIVER_SCHEMA, SIZES_SCHEMA};
-use icefield_spec::{Rules, Run, Spec, TimeSync, Unit};
+use icefield_spec::{Rules, Spec, TimeSync};
 
 use super::app::App;
 use super::failure::Failure;
@@ -57,15 +57,14 @@ pub(super) async fn check_adaptive(app: &App, spec: &Spec) -> Result<(), Failure
     Err(Failure::new(ErrorCode::Conflict, message))
 }
 
-/// Refuses gangs, quantum runs and a rule for rebalancing, unless all servers know them. Earlier agents have no driver for quantum runs,
-/// so they get none.
+/// Refuses gangs and a rule for rebalancing, unless all servers know them.
 pub(super) async fn check_gangs(app: &App, spec: &Spec) -> Result<(), Failure> {
-    let is_new = |unit: &Unit, rules: &Rules| rules.gang || matches!(unit.run, Run::Quantum { .. });
+    let is_new = |rules: &Rules| rules.gang;
     let any = spec.policy.rebalance.is_some()
-        || spec.services.values().any(|service| is_new(&service.unit, &service.rules))
-        || spec.jobs.values().any(|job| is_new(&job.unit, &job.rules));
+        || spec.services.values().any(|service| is_new(&service.rules))
+        || spec.jobs.values().any(|job| is_new(&job.rules));
     if any && !app.all_know(RESERVATIONS).await {
-        let message = "a server is silent, or runs an earlier version, which knows no gangs, no quantum runs and no rule for \
+        let message = "a server is silent, or runs an earlier version, which knows no gangs and no rule for \
                        rebalancing; upgrade it first";
         return Err(Failure::new(ErrorCode::Conflict, message));
     }

@@ -40,6 +40,10 @@ fn bad_requests_are_told_what_is_wrong() {
     large["services"]["web"]["replicas"] = 5_000.into();
     let apply = |spec: &serde_json::Value| Some(serde_json::json!({ "spec": spec }).to_string().into_bytes());
     let deep = || Some(format!("{{\"spec\": {}1{}}}", "[".repeat(100_000), "]".repeat(100_000)).into_bytes());
+    let layout = |solver: &str, node: i64| {
+        let basis = serde_json::json!({"version": u64::MAX, "ahead": "0s", "expected": {}});
+        Some(serde_json::json!({"basis": basis, "solver": solver, "layout": [node]}).to_string().into_bytes())
+    };
     let cases = [
         ("POST", "/v1/apply", None, ErrorCode::Invalid, "not what this operation takes: EOF"),
         ("POST", "/v1/apply", Some(b"{".to_vec()), ErrorCode::Invalid, "line 1 column 1"),
@@ -64,6 +68,11 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/rebalance", Some(b"{\"seconds\": 0}".to_vec()), ErrorCode::Invalid, "it may be from 1 to 60"),
         ("POST", "/v1/rebalance", Some(b"{\"seconds\": 61}".to_vec()), ErrorCode::Invalid, "it may be from 1 to 60"),
         ("POST", "/v1/rebalance", Some(b"{\"moves\": -1}".to_vec()), ErrorCode::Invalid, "column"),
+        ("POST", "/v1/rebalance/problem", Some(b"{}".to_vec()), ErrorCode::Conflict, "no spec has been applied yet"),
+        ("POST", "/v1/rebalance/problem", Some(b"{\"ahead\": \"25h\"}".to_vec()), ErrorCode::Invalid, "at most"),
+        ("POST", "/v1/rebalance/layout", layout("mine", 0), ErrorCode::Conflict, "the layout is stale"),
+        ("POST", "/v1/rebalance/layout", layout("mine", -1), ErrorCode::Invalid, "column"),
+        ("POST", "/v1/rebalance/layout", layout("My Own", 0), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/start", Some(b"{}".to_vec()), ErrorCode::Invalid, "missing field"),
         ("DELETE", "/v1/spec", None, ErrorCode::MethodNotAllowed, "/v1/spec does not take DELETE"),
         ("GET", "/v2/status", None, ErrorCode::NotFound, "nothing at /v2/status"),

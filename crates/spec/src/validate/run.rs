@@ -12,7 +12,7 @@ impl Check<'_> {
             Run::Nixos { modules, .. } if modules.is_empty() => {
                 self.report(&at, "at least one module is needed");
             }
-            Run::Nixos { .. } | Run::Gateway {} | Run::Mesh {} | Run::Quantum { .. } => {}
+            Run::Nixos { .. } | Run::Gateway {} | Run::Mesh {} => {}
             Run::Container(container) => self.container(path, unit, container),
             Run::Microvm(machine) => self.microvm(path, unit, machine),
         }
@@ -22,7 +22,7 @@ impl Check<'_> {
             self.report(&at, message).help = Some("write nix(package, command), or leave that out".into());
         }
         match &unit.run {
-            Run::Package { package, .. } | Run::Quantum { package } => self.package(&at, package),
+            Run::Package { package, .. } => self.package(&at, package),
             Run::Nix { package, .. } => self.nix_source(&at, package),
             Run::Nixos { nixpkgs: Some(nixpkgs), .. } => self.flake_reference(&at, nixpkgs),
             _ => {}

@@ -29,7 +29,7 @@ async fn a_program_is_the_unit_of_its_closure_with_systemd() {
     let beat = fixture.cluster.heartbeat(|_| true).await;
     assert_eq!(
         crate::fixture::plain_drivers(&beat),
-        ["exec", "package", "nix", "nixos", "gateway", "mesh", "quantum", "user:*", "groups", "capabilities"]
+        ["exec", "package", "nix", "nixos", "gateway", "mesh", "user:*", "groups", "capabilities"]
     );
     let service = format!("icefield-n1-web-{}@3.service", old.revision().short());
     let target = format!("icefield-n1-web-3-{}.target", old.revision().short());

@@ -260,7 +260,7 @@ async fn without_a_systemd_it_is_said() {
     let beat = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await;
     assert_eq!(
         crate::fixture::plain_drivers(&beat),
-        ["exec", "package", "nix", "gateway", "mesh", "quantum", "user:*", "groups", "capabilities"]
+        ["exec", "package", "nix", "gateway", "mesh", "user:*", "groups", "capabilities"]
     );
     let message = beat.message.unwrap_or_default();
     assert!(message.contains("no service runs under systemd here (--systemd user)"), "{message}");

@@ -1,21 +1,25 @@
-//! A run as a declaration: one service, its task as a package, and its key as a secret.
+//! A run as a declaration: one service, this program as its package, and its task and its key as secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use icefield::CommandError;
+use icefield::packages;
+use icefield::wanted::in_force;
 use icefield_api::operations::GetCaller;
-use icefield_api::{ApplyRequest, Declaration, SecretRequest};
+use icefield_api::{ApplyRequest, Declaration, SecretRequest, SecretValue};
 use icefield_client::Client;
-use icefield_quantum::{Gang, RunKey, Task};
 use icefield_spec::{
-    Affinity, Allow, Bytes, ConfigFile, Cpu, DeclarationName, FileContent, FileMode, Millis, Name, Package, Port,
-    Prefer, RepositoryName, Rules, Run, Service, ServiceName, Spec, Spread, Unit,
+    Affinity, Allow, Bytes, ConfigFile, Cpu, DeclarationName, FileContent, FileMode, Millis, Name, Port, Prefer,
+    RepositoryName, Rules, Run, Service, ServiceName, Spec, Spread, Unit,
 };
 
 use super::circuit::random;
-use crate::command_error::CommandError;
-use crate::packages;
-use crate::wanted::in_force;
+use super::{package, systems};
+use crate::{Gang, RunKey, Task};
+
+/// The command of a replica. It also tells runs from other services.
+const COMMAND: [&str; 2] = [package::PROGRAM, "replica"];
 
 /// The variable with the number of replicas.
 pub(super) const REPLICAS: &str = "QUANTUM_REPLICAS";
@@ -49,14 +53,16 @@ pub(super) enum Nearness {
 pub(super) struct Draft {
     pub(super) name: ServiceName,
     declaration: DeclarationName,
-    /// The name without the namespace, which is also that of the secret.
+    /// The name without the namespace.
     short: Name,
     /// The spec with one replica.
     spec: Spec,
+    /// The task as JSON, unless it is in the package.
+    small_task: Option<Vec<u8>>,
 }
 
 impl Draft {
-    /// Names a run after its file, and packs its task.
+    /// Names a run after its file, and makes its package.
     pub(super) async fn new(
         client: &Client,
         (task, file): (&Task, &Path),
@@ -74,23 +80,32 @@ impl Draft {
         };
         let short = Name::new(&format!("{}-{:08x}", stem(file), random())).map_err(invalid)?;
         let name = ServiceName::new(Some(&namespace), &short);
-        let package = Package::Folder { path: ".".into(), exclude: Vec::new() };
+        let fleet = in_force(client).await?;
+        let require = systems::require(&fleet, &format!("{}-linux", std::env::consts::ARCH))?;
+
+        // Runs whose task fits in a secret all have the same package, so the program is uploaded and stored only once.
+        let json = serde_json::to_vec(task).map_err(std::io::Error::from)?;
+        let (package, small_task) = if json.len() <= SecretValue::LARGEST {
+            (package::pack(None)?, Some(json))
+        } else {
+            (package::pack(Some(&json))?, None)
+        };
+        let run = Run::Package { package, command: COMMAND.map(String::from).into() };
         let env = BTreeMap::from([(TIMEOUT.to_owned(), task.settings().timeout.as_secs().to_string())]);
-        let unit = Unit { env, drain: Millis::new(0), ..Unit::new(Run::Quantum { package }, cpu, Bytes::default()) };
+        let mut unit = Unit { env, drain: Millis::new(0), ..Unit::new(run, cpu, Bytes::default()) };
+        // Checkpoints and results go to the replica's own directory. By default it would start in the package, which is read-only.
+        unit.process.workdir = Some(".".into());
         // A replica that moves takes the run back to its last checkpoint. No running replica is moved to make room for a gang.
-        let rules = Rules { gang: true, move_cost: Some(Rules::MAX_MOVE_COST), ..Rules::default() };
-        let mut spec = Spec::empty(in_force(client).await?.cluster);
+        let rules = Rules { gang: true, require, move_cost: Some(Rules::MAX_MOVE_COST), ..Rules::default() };
+        let mut spec = Spec::empty(fleet.cluster);
         spec.services
             .insert(name.clone(), Service { namespace: Some(namespace.clone()), rules, ..Service::new(1, unit) });
 
-        let folder = tempfile::tempdir()?;
-        std::fs::write(folder.path().join(Task::FILE), serde_json::to_vec(task).map_err(std::io::Error::from)?)?;
-        packages::pack(&mut spec, folder.path()).map_err(|failure| failure.error)?;
         let repository = RepositoryName { team: namespace, name: Some(short.clone()) };
-        Ok(Self { name, declaration: DeclarationName { repository, branch: None }, short, spec })
+        Ok(Self { name, declaration: DeclarationName { repository, branch: None }, short, spec, small_task })
     }
 
-    /// Returns the request that declares the run, but for its key. So it can be planned before that exists.
+    /// Returns the request that declares the run, without its secrets, so that it can be planned before they exist.
     pub(super) fn request(&self, shape: &Shape) -> Result<ApplyRequest, CommandError> {
         let mut spec = self.spec.clone();
         let port =
@@ -120,30 +135,42 @@ impl Draft {
         Ok(ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) })
     }
 
-    /// Starts the run.
+    /// Uploads the package, unless the cluster has it.
+    pub(super) async fn upload(&self, client: &Client) -> Result<(), CommandError> {
+        Ok(packages::send(client, &self.spec, |_| {}).await?)
+    }
+
+    /// Starts the run, whose package has been uploaded.
     pub(super) async fn apply(&self, client: &Client, shape: &Shape) -> Result<(), CommandError> {
-        let mut request = self.request(shape)?;
-        packages::send(client, &request.spec, |_| {}).await?;
+        let mut files = BTreeMap::new();
+        if let Some(task) = &self.small_task {
+            files.insert(Task::FILE.to_owned(), self.secret_file(client, Task::FILE, task.clone()).await?);
+        }
         if shape.replicas > 1 {
             let key = RunKey::generate().map_err(|error| CommandError::new(error.to_string()))?;
-            let namespace = Some(self.declaration.team().clone());
-            client
-                .set_secret(&SecretRequest { name: self.short.clone(), namespace, value: key.into_bytes().into() })
-                .await?;
-            let file = ConfigFile {
-                content: FileContent::Secret { secret: self.short.clone() },
-                mode: FileMode::SECRET,
-                reload: None,
-            };
-            request
-                .spec
-                .services
-                .values_mut()
-                .for_each(|service| drop(service.unit.files.insert(KEY.into(), file.clone())));
+            files.insert(KEY.to_owned(), self.secret_file(client, KEY, key.into_bytes()).await?);
+        }
+        let mut request = self.request(shape)?;
+        for service in request.spec.services.values_mut() {
+            service.unit.files.clone_from(&files);
         }
         client.apply(&request).await?;
         Ok(())
     }
+
+    /// Stores the content of a replica's file as a secret, and returns the file's declaration.
+    async fn secret_file(&self, client: &Client, file: &str, content: Vec<u8>) -> Result<ConfigFile, CommandError> {
+        let secret = secret_name(&self.name, file)?;
+        let namespace = Some(self.declaration.team().clone());
+        client.set_secret(&SecretRequest { name: secret.clone(), namespace, value: content.into() }).await?;
+        Ok(ConfigFile { content: FileContent::Secret { secret }, mode: FileMode::SECRET, reload: None })
+    }
+}
+
+/// Returns the name of the secret behind one of a run's files, such as `grover-9ba08ba0-key`.
+fn secret_name(run: &ServiceName, file: &str) -> Result<Name, CommandError> {
+    Name::new(&format!("{}-{}", run.name(), stem(file.as_ref())))
+        .map_err(|error| CommandError::caused_by(format!("cannot name the secrets of {run}"), &error))
 }
 
 /// Returns the letters and digits at the start of a file's name.
@@ -155,7 +182,7 @@ fn stem(file: &Path) -> String {
 
 /// True if `name` is a run that `icefield quantum run` has declared.
 pub(super) fn is_run(spec: &Spec, name: &ServiceName) -> bool {
-    spec.services.get(name).is_some_and(|service| matches!(service.unit.run, Run::Quantum { .. }))
+    spec.services.get(name).is_some_and(|service| service.unit.run.command() == COMMAND)
         && declaration_of(name).is_some_and(|own| spec.declared_by.get(name) == Some(&own))
 }
 
@@ -170,7 +197,7 @@ pub(super) fn find(spec: &Spec, given: &ServiceName) -> Result<ServiceName, Comm
     spec.services.keys().find(is_meant).cloned().ok_or_else(missing)
 }
 
-/// Removes a run with its checkpoints and its key.
+/// Removes a run with its checkpoints and its secrets.
 pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), CommandError> {
     let Some(declaration) = declaration_of(run) else { return Ok(()) };
     let removal = async {
@@ -181,9 +208,12 @@ pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), Com
         }
         let namespace = Some(declaration.team());
         let secrets = client.secrets().await?.secrets;
-        if let Some(key) = secrets.iter().find(|own| own.name == run.name() && own.namespace.as_ref() == namespace) {
-            // Replicas that are still stopping count as its users.
-            client.remove_secret(&key.name, namespace, true).await?;
+        for file in [Task::FILE, KEY] {
+            let name = secret_name(run, file)?;
+            if secrets.iter().any(|secret| secret.name == name && secret.namespace.as_ref() == namespace) {
+                // Replicas that are still stopping count as its users.
+                client.remove_secret(&name, namespace, true).await?;
+            }
         }
         Ok::<(), CommandError>(())
     };

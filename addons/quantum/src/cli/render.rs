@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use icefield::paint::style;
+use icefield::render::{Table, count};
 use icefield_api::ServiceStatus;
-use icefield_quantum::{ControlFlow, Outcome, Progress, RunState, Stage, Task};
 use icefield_spec::{Bytes, Name, ServiceName, Spec};
 
-use crate::paint::style;
-use crate::render::{Table, count};
+use crate::{ControlFlow, Outcome, Progress, RunState, Stage, Task};
 
 /// The most rows of a histogram.
 const ROWS: usize = 32;
@@ -18,7 +18,7 @@ const ROWS: usize = 32;
 const BAR: u64 = 40;
 
 /// Words an amount of memory with three digits at most, however large it is.
-pub(crate) fn memory(bytes: u128) -> String {
+pub(super) fn memory(bytes: u128) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let power = bytes.max(1).ilog2() as usize / 10;
     let Some(unit) = UNITS.get(power) else { return "more than 1000 EiB".into() };
@@ -32,7 +32,7 @@ fn size(task: &Task) -> String {
 }
 
 /// Describes a circuit and its needs.
-pub(crate) fn check(task: &Task) -> String {
+pub(super) fn check(task: &Task) -> String {
     let flow = match task.program().flow {
         ControlFlow::Unitary => "the measurements come last",
         ControlFlow::MidCircuit => "measurements or resets in between, so it gives only counts",
@@ -43,7 +43,7 @@ pub(crate) fn check(task: &Task) -> String {
 }
 
 /// Describes a run that has just been declared. `nodes` has the node of each replica.
-pub(crate) fn started(run: &ServiceName, task: &Task, each: Bytes, nodes: &[Name]) -> String {
+pub(super) fn started(run: &ServiceName, task: &Task, each: Bytes, nodes: &[Name]) -> String {
     let names: Vec<&str> = nodes.iter().map(Name::as_str).collect::<BTreeSet<_>>().into_iter().collect();
     let on = if names.len() > 4 { count(names.len() as u64, "node") } else { names.join(", ") };
     let replicas = count(nodes.len() as u64, "replica");
@@ -51,7 +51,7 @@ pub(crate) fn started(run: &ServiceName, task: &Task, each: Bytes, nodes: &[Name
 }
 
 /// Returns a line about a run that has not ended.
-pub(crate) fn progress(state: &RunState, waiting: Option<&str>) -> String {
+pub(super) fn progress(state: &RunState, waiting: Option<&str>) -> String {
     let percent = |share: f64| format!("{:.0} %", (100.0 * share).floor());
     let mut parts = Vec::new();
     if let RunState::Running(Progress { done, seconds_left, saved, resumed, checkpoint_failed }) = state {
@@ -76,7 +76,7 @@ fn span(seconds: f64) -> String {
 }
 
 /// Returns the histogram, the amplitudes and the expectation values of a run.
-pub(crate) fn outcome(outcome: &Outcome) -> String {
+pub(super) fn outcome(outcome: &Outcome) -> String {
     let results = &outcome.results;
     let mut blocks = Vec::new();
     blocks.extend((outcome.shots > 0).then(|| histogram(&outcome.registers.join(" "), &results.counts)));
@@ -146,7 +146,7 @@ fn histogram(heading: &str, counts: &BTreeMap<String, u64>) -> String {
 }
 
 /// Lists runs.
-pub(crate) fn runs(runs: &[(&ServiceStatus, Option<Stage>)], spec: &Spec) -> String {
+pub(super) fn runs(runs: &[(&ServiceStatus, Option<Stage>)], spec: &Spec) -> String {
     if runs.is_empty() {
         return "There are no runs. `icefield quantum run FILE.qasm` starts one.\n".into();
     }

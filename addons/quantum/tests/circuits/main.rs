@@ -1,12 +1,22 @@
-//! Circuits from their files to their results.
+//! Circuits from their files to their results, and the QAOA solver.
 
+#[path = "../../../../crates/ising/tests/ising/contract.rs"]
+mod contract;
 mod gangs;
 mod language;
 mod methods;
+#[path = "../../../../crates/search/src/sample.rs"]
+mod sample;
+mod solvers;
 
 use std::collections::BTreeMap;
 
 use icefield_quantum::{Outcome, Program, QasmError, QasmFile, Settings, Task, simulate};
+// The generator of problems is the search's own, and imports these names from the root of its crate.
+use icefield_search::{
+    Balance, BitSet, Even, Gain, Kind, Label, Limit, Link, MinDomains, Moves, NO_DOMAIN, Node, Problem, Replica,
+    Resource, Service, Skew, Traffic,
+};
 
 /// Reads `source` as the file `main.qasm`, beside `others`. Places in errors are given without the folder.
 fn read_with(source: &str, others: &[(&str, &str)], file: QasmFile) -> Result<Program, QasmError> {

@@ -10,7 +10,9 @@
 //! a connection breaks or a replica moves, all give up their states, connect again, and go on from the newest checkpoint of which
 //! they have every shard between them. [`Replica`] is that loop.
 //!
-//! This crate knows no cluster. A replica finds the others in a file of endpoints, and reports its [`RunState`] in a file.
+//! Only `cli` knows the cluster. A replica finds the others in a file of endpoints, and reports its [`RunState`] in a file.
+//!
+//! [`Qaoa`] uses the same library as a solver for `icefield rebalance`.
 //!
 //! # Words
 //!
@@ -18,26 +20,31 @@
 //!
 //! # Invariants
 //!
-//! - Servers never see a circuit but as a package. It is parsed by the user's command and by the replicas, within their limits.
+//! - Servers never see a circuit but as a secret or a package. It is parsed by the user's command and by the replicas, within
+//!   their limits.
 //! - All replicas of a run take the same steps. Whatever depends on a replica's clock, disk or processor is agreed on first.
 //! - A checkpoint is deleted only when all replicas have a newer one, with its copy on another node.
 
 mod checkpoints;
+mod cli;
 mod gang;
 mod noise;
 mod observable;
 mod outcome;
 mod program;
+mod qaoa;
 mod qasm;
 mod replica;
 mod simulation;
 mod task;
 
+pub use cli::main;
 pub use gang::{Gang, InvalidKey, RunKey};
 pub use noise::{InvalidNoise, Noise};
 pub use observable::{InvalidObservable, Observable};
 pub use outcome::{Amplitude, Expectation, Outcome, Progress, Results, RunState, Stage};
 pub use program::{ControlFlow, Program, Register};
+pub use qaoa::{Qaoa, QaoaCircuit};
 pub use qasm::{QasmError, QasmFile};
 pub use replica::{Replica, watch};
 pub use simulation::{SimulationError, simulate};

@@ -4,31 +4,36 @@ mod circuit;
 mod declare;
 mod fit;
 mod follow;
+mod package;
+mod propose;
+mod render;
 mod replica;
+mod systems;
 
-use std::path::PathBuf;
+use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use futures_util::StreamExt as _;
+use icefield::CommandError;
+use icefield::args::{ClusterArgs, JsonArgs};
+use icefield::wanted::in_force;
+use icefield::{addon, connect, output};
 use icefield_api::{SCHEMA, ServiceStatus};
 use icefield_client::Client;
-use icefield_quantum::{Outcome, RunState, Stage, Task};
 use icefield_spec::{Cpu, Name, ServiceName};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::circuit::CircuitArgs;
 use self::declare::Draft;
-use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::wanted::in_force;
-use crate::{connect, output, render};
+use self::propose::ProposeArgs;
+use crate::{Outcome, RunState, Stage, Task};
 
 /// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
 /// Simulates OpenQASM circuits on the cluster
 #[derive(Debug, Args)]
-pub(crate) struct QuantumArgs {
+struct QuantumArgs {
     #[command(subcommand)]
     command: QuantumCommand,
 }
@@ -64,12 +69,15 @@ enum QuantumCommand {
         /// The run
         run: ServiceName,
     },
+    /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield rebalance --solver qaoa`
+    #[command(hide = true)]
+    Propose(ProposeArgs),
     /// Reads a circuit for another process, which limits this one
     #[command(hide = true)]
     Read,
     /// Takes part in a run for an agent
     #[command(hide = true)]
-    Replica { task: PathBuf },
+    Replica,
     /// Prints the states of a run, beside its first replica
     #[command(hide = true)]
     Watch,
@@ -106,7 +114,12 @@ fn power_of_two(text: &str) -> Result<u32, &'static str> {
     count.ok_or("it must be a power of two from 1 to 256")
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError> {
+/// Runs the command line of this process, and returns its exit code.
+pub fn main() -> ExitCode {
+    addon::main("quantum", run)
+}
+
+fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError> {
     let on_cluster = |work: &dyn Fn(&tokio::runtime::Runtime, &Client) -> Result<u8, CommandError>| {
         work(&connect::runtime()?, &connect::require(cluster)?)
     };
@@ -133,8 +146,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, C
         }),
         QuantumCommand::Stage => output::json(&Stage::of(".".as_ref())).map(|()| 0),
         QuantumCommand::Read => circuit::read_for_parent(),
-        QuantumCommand::Replica { task } => replica::run(&task),
-        QuantumCommand::Watch => Ok(icefield_quantum::watch(".".as_ref(), &mut std::io::stdout().lock()).map(|()| 0)?),
+        QuantumCommand::Replica => replica::run(),
+        QuantumCommand::Propose(arguments) => {
+            on_cluster(&|runtime, client| runtime.block_on(propose::run(client, &arguments)))
+        }
+        QuantumCommand::Watch => Ok(crate::watch(".".as_ref(), &mut std::io::stdout().lock()).map(|()| 0)?),
     }
 }
 
@@ -151,7 +167,7 @@ fn check(task: &Task, json: bool) -> Result<u8, CommandError> {
             "memory": task.memory(program.qubits, 1) as f64,
         }))?;
     } else {
-        output::print(&render::quantum::check(task))?;
+        output::print(&render::check(task))?;
     }
     Ok(0)
 }
@@ -165,7 +181,7 @@ async fn list(client: &Client, json: bool) -> Result<u8, CommandError> {
     let entry = |(service, stage): &(&ServiceStatus, _)| serde_json::json!({"run": service.name, "stage": stage, "replicas": service.replicas});
     match json {
         true => output::json(&serde_json::json!({"schema": SCHEMA, "runs": Vec::from_iter(runs.iter().map(entry))}))?,
-        false => output::print(&render::quantum::runs(&runs, &spec))?,
+        false => output::print(&render::runs(&runs, &spec))?,
     }
     Ok(0)
 }
@@ -174,6 +190,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
     let draft = Draft::new(client, (task, &arguments.circuit.file), arguments.namespace.clone(), arguments.cpu).await?;
     let (shape, nodes) = fit::choose(client, &draft, task, arguments.replicas, arguments.within.as_deref()).await?;
     let run = &draft.name;
+    draft.upload(client).await?;
     // From here on, a signal must not end this process before it has removed the run.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
@@ -181,7 +198,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
         let _ = declare::remove(client, run).await;
         return Err(error);
     }
-    output::print_to_stderr(&render::quantum::started(run, task, shape.memory, &nodes));
+    output::print_to_stderr(&render::started(run, task, shape.memory, &nodes));
     if arguments.detach {
         match arguments.json.json {
             true => output::json(&serde_json::json!({"schema": SCHEMA, "run": run}))?,
@@ -220,6 +237,22 @@ fn print(outcome: &Outcome, json: bool) -> Result<(), CommandError> {
     }
     match json {
         true => output::json(&Versioned { schema: SCHEMA, outcome }),
-        false => output::print(&render::quantum::outcome(outcome)),
+        false => output::print(&render::outcome(outcome)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_reference_is_up_to_date() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands-quantum.md");
+        let reference = addon::reference::<QuantumArgs>("quantum");
+        if std::env::var_os("UPDATE_SCHEMAS").is_some() {
+            std::fs::write(path, &reference).unwrap();
+        }
+        let committed = std::fs::read_to_string(path).unwrap();
+        assert!(committed == reference, "{path} is out of date; run this test with UPDATE_SCHEMAS=1");
     }
 }

@@ -1,8 +1,7 @@
+use icefield_ising::{Ising, Sampler, Spins};
 use icefield_search::Random;
 use prism_q::backend::Backend;
 use prism_q::{Circuit, Gate, StatevectorBackend};
-
-use crate::{Ising, Sampler, Spins};
 
 /// The scale of the first angles, in radians. It is the time step of the annealing that they imitate.
 const RAMP: f64 = 0.75;
@@ -23,7 +22,7 @@ pub struct QaoaCircuit {
 }
 
 /// The final state of a circuit.
-struct Outcome {
+struct FinalState {
     /// The probability of each setting. Bit i of the index is set if spin i is `true`.
     probabilities: Vec<f64>,
     mean_energy: f64,
@@ -45,7 +44,7 @@ impl QaoaCircuit {
 
     /// Tunes the angles by compass search (Kolda, Lewis and Torczon 2003) from a random angle on. Returns the best
     /// circuit's outcome; `None` if it was stopped.
-    fn optimise(&mut self, model: &Ising, random: &mut Random, stop: &dyn Fn() -> bool) -> Option<Outcome> {
+    fn optimise(&mut self, model: &Ising, random: &mut Random, stop: &dyn Fn() -> bool) -> Option<FinalState> {
         let energies = energies(model);
         let mut best = simulate(model, &self.angles, &energies)?;
         let directions = 4 * self.angles.len();
@@ -79,7 +78,7 @@ impl Sampler for QaoaCircuit {
         if model.spins() > Self::MOST_QUBITS || stop() {
             return Vec::new();
         }
-        let Some(Outcome { probabilities: mut cumulative, .. }) = self.optimise(model, random, stop) else {
+        let Some(FinalState { probabilities: mut cumulative, .. }) = self.optimise(model, random, stop) else {
             return Vec::new();
         };
         let mut total = 0.0;
@@ -111,14 +110,14 @@ fn energies(model: &Ising) -> Vec<f64> {
 }
 
 /// Runs the circuit. Returns `None` if the simulator refuses it.
-fn simulate(model: &Ising, angles: &[[f64; 2]], energies: &[f64]) -> Option<Outcome> {
+fn simulate(model: &Ising, angles: &[[f64; 2]], energies: &[f64]) -> Option<FinalState> {
     // The circuit has no measurement, so the simulator's seed has no effect.
     let mut simulator = StatevectorBackend::new(0);
     simulator.init(model.spins(), 0).ok()?;
     simulator.apply_instructions(&circuit(model, angles).instructions).ok()?;
     let probabilities = simulator.probabilities().ok()?;
     let mean_energy = probabilities.iter().zip(energies).map(|(probability, energy)| probability * energy).sum();
-    Some(Outcome { probabilities, mean_energy })
+    Some(FinalState { probabilities, mean_energy })
 }
 
 /// Returns the gates: a uniform superposition, and then exp(−iγH) and exp(iβ ΣX) for each layer.
@@ -143,8 +142,9 @@ fn circuit(model: &Ising, angles: &[[f64; 2]]) -> Circuit {
 
 #[cfg(test)]
 mod tests {
+    use icefield_ising::Coupling;
+
     use super::*;
-    use crate::Coupling;
 
     #[test]
     fn one_layer_has_the_mean_energy_that_theory_gives() {

@@ -6,17 +6,19 @@ use std::time::{Duration, Instant};
 
 use console::Term;
 use futures_util::StreamExt as _;
+use icefield::CommandError;
+use icefield::output;
+use icefield::render::LiveText;
+use icefield::status_follower::StatusFollower;
+use icefield::wanted::in_force;
 use icefield_api::{ReplicaState, ServiceStatus, SessionRequest};
 use icefield_client::{Client, ClientError};
-use icefield_quantum::{RunState, Stage};
 use icefield_spec::{ReplicaIndex, ServiceName};
 
 use super::declare::{REPLICAS, TIMEOUT};
-use crate::command_error::CommandError;
-use crate::output;
-use crate::render::{self, LiveText};
-use crate::status_follower::StatusFollower;
-use crate::wanted::in_force;
+use super::package::PROGRAM;
+use super::render;
+use crate::{RunState, Stage};
 
 /// The longest line with a state.
 const MAX_LINE: usize = 128 << 20;
@@ -50,7 +52,7 @@ impl Display {
         let silent = self.changed.elapsed().as_secs() / SILENCE.as_secs() * SILENCE.as_secs();
         let waiting =
             self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no step has ended for {silent} s")));
-        let line = render::quantum::progress(&self.state, waiting.as_deref());
+        let line = render::progress(&self.state, waiting.as_deref());
         if self.live.is_live() {
             return self.live.show(&line);
         }
@@ -89,9 +91,9 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
     end
 }
 
-/// Returns the request to run a hidden subcommand of `icefield quantum` beside a replica.
+/// Returns the request to run a hidden subcommand of `icefield quantum` beside a replica, whose package is first in its `PATH`.
 fn beside_replica(subcommand: &str) -> SessionRequest {
-    let command = ["/proc/self/exe", "quantum", subcommand].map(String::from).into();
+    let command = [PROGRAM, subcommand].map(String::from).into();
     SessionRequest::Exec { command, input: false, terminal: None }
 }
 

@@ -1,17 +1,18 @@
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::str::FromStr;
 
-use icefield_quantum::{Gang, Replica, RunKey, Stage, Task};
+use icefield::CommandError;
+use icefield::{connect, daemon, open_files};
 use icefield_spec::file_variable;
 
 use super::declare::{KEY, REPLICAS};
-use crate::command_error::CommandError;
-use crate::{connect, daemon, open_files};
+use super::package::PROGRAM;
+use crate::{Gang, Replica, RunKey, Stage, Task};
 
-/// Takes part in the run whose task is in `package`, with the variables and the working folder that an agent gives a replica.
-pub(super) fn run(package: &Path) -> Result<u8, CommandError> {
+/// Takes part in a run, with the variables and the working folder that an agent gives a replica.
+pub(super) fn run() -> Result<u8, CommandError> {
     daemon::log_to_stderr();
     open_files::allow_many_files();
     let folder = std::env::current_dir()?;
@@ -19,13 +20,21 @@ pub(super) fn run(package: &Path) -> Result<u8, CommandError> {
     while matches!(Stage::of(&folder), Stage::Done | Stage::Failed) {
         std::thread::park();
     }
-    let task: Task = serde_json::from_slice(&std::fs::read(package.join(Task::FILE))?).map_err(|error| {
-        CommandError::caused_by("the task cannot be read; is this agent of another version?", &error)
-    })?;
+    let task = task()?;
     let gang = std::env::var_os(REPLICAS).map(|_| gang()).transpose()?;
     connect::runtime()?.block_on(Replica { task, folder, gang }.run())?;
     // This frees all memory, and ends a simulation that has run out of time.
-    Err(Command::new("/proc/self/exe").arg0("icefield").args(std::env::args_os().skip(1)).exec().into())
+    Err(Command::new("/proc/self/exe").arg0(PROGRAM).args(std::env::args_os().skip(1)).exec().into())
+}
+
+/// Reads the task from its secret, or else from the package.
+fn task() -> Result<Task, CommandError> {
+    let path = match std::env::var_os(file_variable(Task::FILE)) {
+        Some(secret) => PathBuf::from(secret),
+        None => variable::<PathBuf>("PACKAGE")?.join(Task::FILE),
+    };
+    let task = std::fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
+    task.map_err(|error| CommandError::caused_by(format!("cannot read the task in {}", path.display()), &error))
 }
 
 fn gang() -> Result<Gang, CommandError> {

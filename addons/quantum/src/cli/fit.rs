@@ -1,16 +1,16 @@
 //! The choice of a run's replicas. The nodes' free memory rules out most shapes, and the servers' plan decides about the rest.
 
+use icefield::CommandError;
+use icefield::connect;
+use icefield::render::count;
+use icefield::wanted::in_force;
 use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
 use icefield_client::Client;
-use icefield_quantum::{ControlFlow, Method, Task};
 use icefield_spec::{Bytes, Name};
 
 use super::declare::{Draft, Nearness, Shape, is_run};
-use crate::command_error::CommandError;
-use crate::connect;
-use crate::render::count;
-use crate::render::quantum::memory;
-use crate::wanted::in_force;
+use super::render::memory;
+use crate::{ControlFlow, Method, Task};
 
 /// The labels that make nodes near each other, the nearest first.
 const NEARNESS: [&str; 2] = ["rack", "zone"];

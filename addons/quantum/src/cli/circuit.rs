@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use icefield_quantum::{Method, Noise, Observable, Program, QasmError, QasmFile, Settings, Task};
+use icefield::CommandError;
+use icefield::output;
+use icefield::paint::style;
 use icefield_spec::{Bytes, Millis};
 use icefield_worker::{Limits, run_worker};
 
-use crate::command_error::CommandError;
-use crate::output;
-use crate::paint::style;
+use super::package::own_binary;
+use crate::{Method, Noise, Observable, Program, QasmError, QasmFile, Settings, Task};
 
 /// The limits of the process that reads a circuit. A few lines with loops can unroll to any length.
 const READING: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
@@ -106,8 +107,8 @@ impl CircuitArgs {
 
 /// Reads a circuit in a process with limits.
 fn read(file: &QasmFile) -> Result<Program, CommandError> {
-    let mut worker = Command::new(crate::own_binary());
-    worker.args(["quantum", "read"]);
+    let mut worker = Command::new(own_binary());
+    worker.arg("read");
     let answer = run_worker(worker, std::iter::once(file), &READING);
     let unreadable = |cause: &dyn std::error::Error| {
         CommandError::caused_by(format!("{} cannot be read", file.path.display()), cause)
