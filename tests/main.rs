@@ -11,6 +11,7 @@ mod control_group;
 #[path = "../crates/agent/tests/agent/systemd.rs"]
 mod systemd;
 
+mod addons;
 mod applying;
 mod autoscaling;
 mod bad_input;

@@ -146,7 +146,7 @@ fn only_our_own_objects_are_changed_and_pruned_with_kubernetes() {
 #[test]
 fn kustomize_and_the_server_take_every_kind_of_object_with_kubernetes() {
     let Some(lab) = KubernetesLab::start(&NODES) else { return };
-    lab.environment.write("icefield.star", include_str!("../../crates/platforms/tests/everything.star"));
+    lab.environment.write("icefield.star", include_str!("../../addons/platforms/tests/everything.star"));
     lab.environment.write("app/run", "");
     lab.environment.ok(["compile", "--target", "kubernetes", "--out", "out", "-Dcustom=False"]);
     let kubectl = |arguments: &str| {

@@ -13,7 +13,7 @@ fn custom_resources_pass_their_own_schemas_with_kubernetes() {
         return skip("custom_resources_pass_their_own_schemas_with_kubernetes: ICEFIELD_CRDS is not set");
     };
     let Some(mut lab) = KubernetesLab::start(&[]) else { return };
-    lab.environment.write("icefield.star", include_str!("../../crates/platforms/tests/everything.star"));
+    lab.environment.write("icefield.star", include_str!("../../addons/platforms/tests/everything.star"));
     lab.environment.write("app/run", "");
     for secret in ["KEY", "REGISTRY", "SITE"] {
         lab.environment.set(&format!("ICEFIELD_SECRET_{secret}"), "{}");

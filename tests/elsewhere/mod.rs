@@ -3,6 +3,7 @@
 mod answers;
 mod applying;
 mod bridge;
+mod commands;
 mod conformance;
 mod istio;
 mod lifecycle;

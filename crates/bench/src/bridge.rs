@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_kubelab::ControlPlane;
+use icefield_kubernetes::manifests::{Options, compile, keys, quantity};
 use icefield_placement::{Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
-use icefield_platforms::kubernetes::{Options, compile, keys, quantity};
 use icefield_spec::{Name, Prefer, ReplicaIndex, ResolvedSpec, Spec};
 use serde::Serialize;
 use serde_json::{Value, json};

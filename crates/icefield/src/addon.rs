@@ -20,6 +20,7 @@ use rustix::fs::{Access, access};
 use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::environment::{variable, without_empty_variables};
+use crate::platform::Platform;
 use crate::{cli, render};
 
 /// The names and summaries of the add-ons in this repository.
@@ -28,6 +29,9 @@ pub(crate) const KNOWN: [(&str, &str); 3] = [
     ("nomad", "Deploys to Nomad"),
     ("quantum", "Simulates quantum circuits"),
 ];
+
+/// A command of the Kubernetes add-on that also works without the add-on's name before it.
+const BRIDGE: &str = "bridge";
 
 /// The environment variable with the path of the `icefield` binary.
 const ICEFIELD: &str = "ICEFIELD";
@@ -53,7 +57,7 @@ pub fn main<A: Args>(name: &'static str, run: impl FnOnce(&ClusterArgs, A) -> Re
         .and_then(|matches| Ok((ClusterArgs::from_arg_matches(&matches)?, A::from_arg_matches(&matches)?)));
     match parsed {
         Ok((cluster, arguments)) => crate::finish(run(&cluster, arguments)),
-        Err(error) => crate::finish_parsing(&error),
+        Err(error) => crate::print_parse_error(&error).into(),
     }
 }
 
@@ -65,8 +69,8 @@ pub fn reference<A: Args>(name: &'static str) -> String {
 
 /// Returns placeholders for the known add-ons, for help, completion and suggestions. [`dispatch`] runs before they could match.
 pub(crate) fn placeholders() -> impl Iterator<Item = Command> {
-    let external = KNOWN.into_iter().filter(|(name, _)| !cli::Command::has_subcommand(name));
-    external.map(|(name, about)| Command::new(name).about(about))
+    let bridge = Command::new(BRIDGE).about("Short for `icefield kubernetes bridge`");
+    KNOWN.into_iter().map(|(name, about)| Command::new(name).about(about)).chain([bridge])
 }
 
 /// Replaces this process with the add-on that its command line names. Returns `Ok` if it names none.
@@ -153,6 +157,10 @@ impl Invocation {
         if name == "help" && !arguments.is_empty() {
             name = arguments.remove(0).into_string().ok()?;
             arguments.push("--help".into());
+        }
+        if name == BRIDGE {
+            name = Platform::Kubernetes.name().into();
+            arguments.insert(0, BRIDGE.into());
         }
         if name == "help" || name.contains('/') || cli::Command::has_subcommand(&name) {
             return None;

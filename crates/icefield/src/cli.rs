@@ -1,10 +1,13 @@
+use std::ffi::OsString;
+
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::command_groups::with_groups;
-use crate::commands;
 use crate::environment::without_empty_variables;
+use crate::platform::Delegation;
+use crate::{addon, commands};
 
 /// Runs a fleet of Linux machines from one file.
 ///
@@ -20,7 +23,7 @@ use crate::environment::without_empty_variables;
 /// 4 it goes on but is no longer followed (`apply` and `dev --detach`); 130 Ctrl-C.
 #[derive(Debug, Parser)]
 #[command(name = "icefield", version, verbatim_doc_comment, max_term_width = 110)]
-#[command(subcommands = crate::addon::placeholders())]
+#[command(subcommands = addon::placeholders())]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
@@ -29,18 +32,21 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// Parses the arguments and the environment of this process.
+    /// Parses a command line, which starts with the program's name, and the environment of this process.
     ///
     /// # Errors
     /// The arguments are wrong, or ask for help or the version. The error prints the answer.
-    pub(crate) fn from_process() -> Result<Self, clap::Error> {
+    pub(crate) fn from_command_line(command_line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut program = with_groups(without_empty_variables(Self::command()));
-        let mut matches = program.try_get_matches_from_mut(std::env::args_os())?;
+        let mut matches = program.try_get_matches_from_mut(command_line)?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program))
     }
 
     /// Runs the command and returns the exit code.
     pub(crate) fn run(self) -> Result<u8, CommandError> {
+        if let Some((platform, _)) = self.command.delegation()? {
+            return Err(addon::forward(platform.name()));
+        }
         let cluster = &self.cluster;
         match self.command {
             Command::Dev(arguments) => commands::dev::run(arguments),
@@ -91,7 +97,6 @@ impl Cli {
             Command::Member(arguments) => commands::member::run(cluster, &arguments),
             Command::Cache(arguments) => commands::cache::run(arguments),
             Command::Compile(arguments) => commands::compile::run(&arguments),
-            Command::Bridge(arguments) => crate::platform::run_bridge(cluster, &arguments),
             Command::Xds(arguments) => commands::xds::run(cluster, &arguments),
             Command::Token(arguments) => commands::token::run(cluster, &arguments),
             Command::Security(arguments) => commands::security::run(cluster, &arguments),
@@ -158,7 +163,6 @@ pub(crate) enum Command {
     Cache(commands::cache::CacheArgs),
     Compile(commands::compile::CompileArgs),
     Xds(commands::xds::XdsArgs),
-    Bridge(crate::platform::BridgeArgs),
     Token(commands::token::TokenArgs),
     Security(commands::security::SecurityArgs),
     Audit(commands::audit::AuditArgs),
@@ -171,6 +175,23 @@ pub(crate) enum Command {
     EvalWorker,
     #[command(hide = true)]
     Proxy(commands::proxy::ProxyArgs),
+}
+
+impl Command {
+    /// Returns the task for the add-on of another platform, if the options ask for one.
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        match self {
+            Self::Plan(arguments) => arguments.delegation(),
+            Self::Apply(arguments) => arguments.delegation(),
+            Self::Status(arguments) => arguments.delegation(),
+            Self::Rollout(arguments) => arguments.delegation(),
+            Self::Explain(arguments) => arguments.delegation(),
+            Self::Import(arguments) => arguments.delegation(),
+            Self::Rebalance(arguments) => Ok(arguments.delegation()),
+            Self::Compile(arguments) => Ok(arguments.delegation()),
+            _ => Ok(None),
+        }
+    }
 }
 
 #[cfg(test)]

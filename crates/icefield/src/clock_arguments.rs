@@ -7,10 +7,10 @@ use icefield_emit::CHRONY_SOCKET;
 
 /// The way to the chrony of this machine.
 #[derive(Debug, Args)]
-pub(crate) struct ChronyArgument {
+pub struct ChronyArgument {
     /// The address at which chrony tells the error of this machine's clock
     #[arg(long, env = "ICEFIELD_CHRONY", value_name = "ADDRESS:PORT", default_value = CHRONY_ADDRESS, help_heading = "Clock")]
-    pub(crate) chrony: SocketAddr,
+    pub chrony: SocketAddr,
 }
 
 /// The options of an agent for its machine's clock.

@@ -28,11 +28,10 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
             "cache",
             "compile",
             "xds",
-            "bridge",
         ],
     ),
     ("Administer a cluster", &["token", "security", "audit", "backup", "restore", "recover", "ca"]),
-    ("Add-ons (separate programs)", &["kubernetes", "nomad", "quantum"]),
+    ("Add-ons (separate programs)", &["kubernetes", "bridge", "nomad", "quantum"]),
 ];
 
 /// Makes the help of the whole program list its commands in groups.

@@ -167,7 +167,7 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 }
 
 /// Returns the file with the authorities that this machine trusts for public servers. Nix looks for it in the same places.
-pub(crate) fn authorities_file() -> PathBuf {
+pub fn authorities_file() -> PathBuf {
     let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
     found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)
 }

@@ -12,7 +12,7 @@ use crate::command_error::CommandError;
 use crate::environment::variable;
 
 /// Waits for SIGTERM (leave replicas running) or SIGINT (stop them).
-pub(crate) async fn shutdown_signal() -> Shutdown {
+pub async fn shutdown_signal() -> Shutdown {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
         return std::future::pending().await;

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::Command;
 
 /// Returns the value of an environment variable.
-pub(crate) fn variable(name: &str) -> Option<OsString> {
+pub fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 

@@ -21,7 +21,7 @@ pub mod connect;
 pub mod daemon;
 mod dev;
 mod dropped_files;
-mod environment;
+pub mod environment;
 mod event_filter;
 mod followed;
 mod guest_arguments;
@@ -39,7 +39,7 @@ pub mod output;
 mod own_files;
 pub mod packages;
 pub mod paint;
-mod platform;
+pub mod platform;
 mod pool_image;
 mod progress;
 mod push;
@@ -80,9 +80,9 @@ pub fn main() -> ExitCode {
     if let Err(error) = addon::dispatch() {
         return finish(Err(error));
     }
-    match Cli::from_process() {
+    match Cli::from_command_line(std::env::args_os()) {
         Ok(cli) => finish(cli.run()),
-        Err(error) => finish_parsing(&error),
+        Err(error) => print_parse_error(&error).into(),
     }
 }
 
@@ -117,13 +117,13 @@ fn finish(result: Result<u8, CommandError>) -> ExitCode {
     }
 }
 
-/// Prints a usage error, the help or the version.
-fn finish_parsing(error: &clap::Error) -> ExitCode {
+/// Prints a usage error, the help or the version, and returns the exit code.
+fn print_parse_error(error: &clap::Error) -> u8 {
     let _ = error.print();
     match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ExitCode::SUCCESS,
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => 0,
         // Clap would exit with 2, which here means "there are changes" (see `icefield plan`).
-        _ => ExitCode::FAILURE,
+        _ => 1,
     }
 }
 

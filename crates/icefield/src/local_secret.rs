@@ -12,7 +12,7 @@ use crate::token_argument::token_or_file;
 const LARGEST: u64 = 1 << 20;
 
 /// Returns the name of the variable with a secret's value.
-pub(crate) fn secret_variable(name: &Name) -> String {
+pub fn secret_variable(name: &Name) -> String {
     format!("ICEFIELD_SECRET_{}", name.as_str().replace('-', "_").to_uppercase())
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn local_secret(name: &Name) -> Result<String, CommandError> {
 }
 
 /// Reads a secret of which every byte counts. Returns `None` if its variable is not set.
-pub(crate) fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> {
+pub fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> {
     let Some(value) = variable(&secret_variable(name)) else { return Ok(None) };
     let Some(path) = value.to_str().and_then(|text| text.strip_prefix('@')) else { return Ok(Some(value.into_vec())) };
     let mut bytes = Vec::new();

@@ -112,7 +112,7 @@ pub(crate) fn safe_program_line(line: &str) -> String {
 }
 
 /// Returns text from others as one line, so that it cannot look like further lines of this program.
-pub(crate) fn one_line(text: String) -> String {
+pub fn one_line(text: String) -> String {
     if text.contains('\n') { text.replace('\n', "␊") } else { text }
 }
 

@@ -7,7 +7,7 @@ use crate::render::time;
 
 /// The progress of a cluster towards a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub enum Progress {
     /// The cluster is as declared, except for replicas that fit nowhere.
     Done {
         /// The number of those replicas; 0 unless they are allowed.
@@ -70,20 +70,20 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
 
 /// The services, bases and jobs that are not as declared.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub struct Tally {
     /// A line for each that is still changing.
-    pub(crate) waiting: Vec<String>,
+    pub waiting: Vec<String>,
     /// The number of those that wait for a person.
-    pub(crate) asking: usize,
+    pub asking: usize,
     /// The number of those that wait for another one.
-    pub(crate) following: usize,
+    pub following: usize,
     /// A line for each that has failed.
-    pub(crate) failed: Vec<String>,
+    pub failed: Vec<String>,
 }
 
 impl Tally {
     /// Returns the progress of all together.
-    pub(crate) fn progress(self, unplaceable: usize) -> Progress {
+    pub fn progress(self, unplaceable: usize) -> Progress {
         let Self { waiting, asking, following, failed } = self;
         // A failure is final only when nothing else is under way, so that the message also tells how a rollback ended.
         match (waiting.is_empty(), failed.is_empty()) {

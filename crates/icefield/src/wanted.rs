@@ -13,7 +13,7 @@ use crate::builders::BuildersArgs;
 use crate::building::{BuildArguments, build_services};
 use crate::command_error::CommandError;
 use crate::connect;
-use crate::platform::{self, Intent, KubernetesArgs, OnArgs, Platform, kubernetes, nomad};
+use crate::platform::{self, Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
 use crate::selection::Selection;
 use crate::source::{Evaluated, Source, variables};
 
@@ -40,26 +40,26 @@ pub(crate) struct WantedArgs {
 }
 
 impl WantedArgs {
-    /// Plans or applies the file on another platform.
-    pub(crate) fn deploy(
-        &self,
-        platform: Platform,
-        build: &BuildArguments,
+    /// Returns the task of planning or applying the file on another platform, if `--on` names one.
+    pub(crate) fn delegation<'a>(
+        &'a self,
+        build: &'a BuildArguments,
         allow_unplaced: bool,
         intent: Intent,
-    ) -> Result<u8, CommandError> {
+    ) -> Result<Delegation<'a>, CommandError> {
+        let Some(platform) = self.on.on else { return Ok(None) };
         if self.version.is_some() || !self.only.is_empty() || self.part.declaration.is_some() {
             return Err(platform::unsupported("--version, --only or --declaration", platform));
         }
-        let loaded = platform::load(platform, &self.source, build)?;
-        connect::runtime()?.block_on(async {
-            match platform {
-                Platform::Kubernetes => {
-                    kubernetes::deploy((&self.on, &self.kubernetes), &loaded, self.take_over, intent).await
-                }
-                Platform::Nomad => nomad::deploy(&self.on, &loaded, (self.take_over, allow_unplaced), intent).await,
-            }
-        })
+        let task = DeployTask {
+            on: &self.on,
+            source: SpecSource { platform, source: &self.source, build },
+            kubernetes: &self.kubernetes,
+            take_over: self.take_over,
+            allow_unplaced,
+            intent,
+        };
+        Ok(Some((platform, Task::Deploy(task))))
     }
 
     /// Evaluates and builds the file, or fetches the earlier version.

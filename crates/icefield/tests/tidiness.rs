@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
 
 /// The most lines that a file may have.
 const MAX_LINES: usize = 420;
@@ -21,7 +24,7 @@ struct Source {
 fn sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
     let mut sources = Vec::new();
-    let mut folders: Vec<PathBuf> = ["crates", "tests"].map(|folder| root.join(folder)).into();
+    let mut folders: Vec<PathBuf> = ["addons", "crates", "tests"].map(|folder| root.join(folder)).into();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
@@ -82,6 +85,31 @@ fn no_two_types_of_a_crate_have_one_name() {
     assert!(types.len() > 300, "there are only {} types", types.len());
     let twice: Vec<String> = types.into_values().filter(|places| places.len() > 1).flatten().collect();
     assert!(twice.is_empty(), "give these types different names:\n{}", twice.join("\n"));
+}
+
+#[test]
+fn no_core_crate_depends_on_an_addon() {
+    let arguments = ["metadata", "--format-version=1", "--no-deps", "--offline"];
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let root = Path::new(metadata["workspace_root"].as_str().unwrap());
+    let is_in =
+        |directory, path: &Value| path.as_str().is_some_and(|path| Path::new(path).starts_with(root.join(directory)));
+    let packages = metadata["packages"].as_array().unwrap().iter();
+    let core: Vec<&Value> = packages
+        .filter(|package| is_in("crates", &package["manifest_path"]) && package["name"] != "icefield-bench")
+        .collect();
+    assert!(!core.is_empty());
+    for package in core {
+        // These include the dependencies of tests and build scripts.
+        for dependency in package["dependencies"].as_array().unwrap() {
+            let name = dependency["name"].as_str().unwrap();
+            let is_for_addons =
+                is_in("addons", &dependency["path"]) || ["k8s-openapi", "kube", "prism-q"].contains(&name);
+            assert!(!is_for_addons, "{} depends on {name}", package["name"]);
+        }
+    }
 }
 
 /// Returns the name of the type that a line declares at the top level of a file.

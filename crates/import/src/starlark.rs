@@ -5,21 +5,21 @@ const WIDTH: usize = 100;
 
 /// The arguments of a call, or the entries of a dictionary, each as Starlark source.
 #[derive(Default)]
-pub(crate) struct SourceList(pub(crate) Vec<String>);
+pub struct SourceList(pub Vec<String>);
 
 impl SourceList {
     /// Adds a named argument.
-    pub(crate) fn set(&mut self, name: &str, value: impl std::fmt::Display) {
+    pub fn set(&mut self, name: &str, value: impl std::fmt::Display) {
         self.0.push(format!("{name} = {value}"));
     }
 
     /// Adds an entry of a dictionary.
-    pub(crate) fn entry(&mut self, key: &str, value: impl std::fmt::Display) {
+    pub fn entry(&mut self, key: &str, value: impl std::fmt::Display) {
         self.0.push(format!("{}: {value}", quote(key)));
     }
 
     /// Adds a named argument with `items` between `open` and `close`, unless there are no items.
-    pub(crate) fn group(&mut self, name: &str, open: &str, items: &[String], close: &str) {
+    pub fn group(&mut self, name: &str, open: &str, items: &[String], close: &str) {
         if !items.is_empty() {
             self.set(name, enclose(open, items, close));
         }
@@ -27,18 +27,18 @@ impl SourceList {
 }
 
 /// Writes items between brackets: in one line if they fit, otherwise one in each line.
-pub(crate) fn enclose(open: &str, items: &[String], close: &str) -> String {
+pub fn enclose(open: &str, items: &[String], close: &str) -> String {
     let line = format!("{open}{}{close}", items.join(", "));
     if line.len() <= WIDTH - 10 && !line.contains('\n') { line } else { format!("{open}\n{}{close}", indented(items)) }
 }
 
 /// Writes each item in a line of its own, one level deeper.
-pub(crate) fn indented(items: &[String]) -> String {
+pub fn indented(items: &[String]) -> String {
     items.iter().map(|item| format!("    {},\n", item.replace('\n', "\n    "))).collect()
 }
 
 /// Writes a string literal.
-pub(crate) fn quote(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     let mut literal = String::from('"');
     for character in text.chars() {
         match character {
@@ -52,7 +52,7 @@ pub(crate) fn quote(text: &str) -> String {
 }
 
 /// Writes a string literal that keeps the lines of a text. It must not be indented.
-pub(crate) fn block(text: &str) -> String {
+pub fn block(text: &str) -> String {
     let mut literal = String::from("\"\"\"\\\n");
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
@@ -67,12 +67,12 @@ pub(crate) fn block(text: &str) -> String {
 }
 
 /// Replaces control characters, and cuts the text to a length that suits a message.
-pub(crate) fn one_line(text: &str) -> String {
+pub fn one_line(text: &str) -> String {
     text.chars().take(400).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 
 /// Writes a note as lines of comment.
-pub(crate) fn comment(note: &str) -> String {
+pub fn comment(note: &str) -> String {
     let mut lines = String::new();
     let mut line = String::from("# Note:");
     for word in one_line(note).split_whitespace() {
@@ -85,7 +85,7 @@ pub(crate) fn comment(note: &str) -> String {
 }
 
 /// Returns the DNS label that is closest to `text`, with room for a suffix.
-pub(crate) fn valid_name(text: &str) -> String {
+pub fn valid_name(text: &str) -> String {
     let plain = |character: char| if character.is_ascii_alphanumeric() { character.to_ascii_lowercase() } else { '-' };
     let name: String = text.chars().take(56).map(plain).collect();
     match name.trim_matches('-') {
@@ -95,7 +95,7 @@ pub(crate) fn valid_name(text: &str) -> String {
 }
 
 /// Returns a valid name that is not taken, by adding a number if necessary.
-pub(crate) fn unique_name(text: &str, is_taken: impl Fn(&str) -> bool) -> String {
+pub fn unique_name(text: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let base = valid_name(text);
     let mut name = base.clone();
     let mut number = 1;

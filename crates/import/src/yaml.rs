@@ -8,17 +8,21 @@ use crate::starlark::one_line;
 
 /// A YAML value. Numbers and truth values are kept as text.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) enum Yaml {
+pub enum Yaml {
+    /// A null or missing value.
     #[default]
     Null,
+    /// A scalar.
     Text(String),
+    /// A sequence.
     List(Vec<Yaml>),
+    /// A mapping, in the order of the document.
     Map(Vec<(String, Yaml)>),
 }
 
 /// The parser's message about a text that is not YAML, or that exceeds its budget.
 #[derive(Debug)]
-pub(crate) struct SyntaxError(pub(crate) String);
+pub struct SyntaxError(pub String);
 
 impl From<serde_saphyr::Error> for SyntaxError {
     fn from(error: serde_saphyr::Error) -> Self {
@@ -49,32 +53,32 @@ impl Yaml {
     }
 
     /// Parses all documents of a text, likewise.
-    pub(crate) fn parse_all(text: &str) -> Result<Vec<Self>, SyntaxError> {
+    pub fn parse_all(text: &str) -> Result<Vec<Self>, SyntaxError> {
         Ok(serde_saphyr::from_multiple_with_options(text, options((50_000 + text.len()).min(2_000_000)))?)
     }
 
     /// Returns the value at a path like `spec.replicas`; `Null` if there is none.
-    pub(crate) fn at(&self, path: &str) -> &Self {
+    pub fn at(&self, path: &str) -> &Self {
         path.split('.').try_fold(self, Self::get).unwrap_or(&Self::Null)
     }
 
     /// Returns the text of a scalar; empty for any other value.
-    pub(crate) fn as_text(&self) -> &str {
+    pub fn as_text(&self) -> &str {
         if let Self::Text(text) = self { text } else { "" }
     }
 
     /// Returns the items of a list; none for any other value.
-    pub(crate) fn as_list(&self) -> &[Self] {
+    pub fn as_list(&self) -> &[Self] {
         if let Self::List(items) = self { items } else { &[] }
     }
 
     /// Returns the entries of a map; none for any other value.
-    pub(crate) fn as_map(&self) -> &[(String, Self)] {
+    pub fn as_map(&self) -> &[(String, Self)] {
         if let Self::Map(entries) = self { entries } else { &[] }
     }
 
     /// Removes and returns the value at a path like `deploy.replicas`; `Null` if there is none.
-    pub(crate) fn take(&mut self, path: &str) -> Self {
+    pub fn take(&mut self, path: &str) -> Self {
         let Self::Map(entries) = self else { return Self::Null };
         let (key, rest) = path.split_once('.').unwrap_or((path, ""));
         match entries.iter().position(|(name, _)| name == key) {
@@ -85,7 +89,7 @@ impl Yaml {
     }
 
     /// Returns the value of a key.
-    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+    pub fn get(&self, key: &str) -> Option<&Self> {
         let Self::Map(entries) = self else { return None };
         entries.iter().find(|(name, _)| name == key).map(|(_, value)| value)
     }

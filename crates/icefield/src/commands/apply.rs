@@ -13,7 +13,7 @@ use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::followed::Followed;
 use crate::paint::style;
-use crate::platform::{Intent, Platform};
+use crate::platform::{Delegation, Intent, Platform};
 use crate::progress::{Progress, progress};
 use crate::render::LiveText;
 use crate::saved_plan::SavedPlan;
@@ -53,13 +53,15 @@ pub(crate) struct ApplyArgs {
     builders: BuildersArgs,
 }
 
+impl ApplyArgs {
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        let intent = Intent::Apply { yes: self.yes, follow: (!self.no_wait).then(|| self.timeout.duration()) };
+        self.wanted.delegation(&self.build, self.allow_unplaced, intent)
+    }
+}
+
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let wanted = &arguments.wanted;
-    if let Some(platform) = wanted.on.on {
-        let intent =
-            Intent::Apply { yes: arguments.yes, follow: (!arguments.no_wait).then(|| arguments.timeout.duration()) };
-        return wanted.deploy(platform, &arguments.build, arguments.allow_unplaced, intent);
-    }
     let saved = match wanted.version {
         Some(_) => None,
         None => SavedPlan::read(&wanted.source.file)?,
@@ -204,7 +206,7 @@ fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandE
 /// The exit code if a rollout has failed.
 pub(crate) const FAILED: u8 = 3;
 /// The exit code if not everything is as declared yet, and the cluster goes on.
-pub(crate) const UNFINISHED: u8 = 4;
+pub const UNFINISHED: u8 = 4;
 /// The exit code after Ctrl-C: shells use the same for a program that SIGINT ended.
 pub(crate) const INTERRUPTED: u8 = 130;
 
@@ -243,9 +245,11 @@ pub(crate) async fn follow(
 pub(crate) const AS_DECLARED: &str = "all is as declared";
 
 /// The progress of a cluster, with the table that is shown if that is its end.
-pub(crate) struct ProgressView {
-    pub(crate) progress: Progress,
-    pub(crate) table: String,
+pub struct ProgressView {
+    /// The progress.
+    pub progress: Progress,
+    /// The rendered table of services.
+    pub table: String,
 }
 
 /// Shows what `next` returns until that is an end, or `limit` is over. `next` may wait for the time that it is given.

@@ -12,8 +12,6 @@ use icefield_machine::install::AGENT_PORT;
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
-use icefield_platforms::kubernetes::{self, SecretKind, Version};
-use icefield_platforms::nomad;
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, ServiceName, Spec};
 
 use crate::args::SourceArgs;
@@ -22,7 +20,7 @@ use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
-use crate::platform::{self, KubernetesArgs, Platform};
+use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
 use crate::render::count;
 use crate::source::{Evaluated, Source};
 
@@ -46,7 +44,7 @@ pub(crate) struct CompileArgs {
     allow_unplaced: bool,
     /// The release of Kubernetes to write for
     #[arg(long, value_name = "VERSION", default_value = "1.34", help_heading = "Other platforms")]
-    kubernetes_version: Version,
+    kubernetes_version: String,
     /// The namespace of Kubernetes for services without one [default: the cluster's name]
     #[arg(long, value_name = "NAME", help_heading = "Other platforms")]
     namespace: Option<Name>,
@@ -129,6 +127,20 @@ pub(super) fn targets() -> impl TypedValueParser<Value = Target> {
     PossibleValuesParser::new(values).try_map(|name| name.parse::<Target>())
 }
 
+impl CompileArgs {
+    pub(crate) fn delegation(&self) -> Delegation<'_> {
+        let CompileFormat::Platform(platform) = self.target else { return None };
+        let task = CompileTask {
+            source: SpecSource { platform, source: &self.source, build: &self.build },
+            kubernetes: &self.kubernetes,
+            kubernetes_version: &self.kubernetes_version,
+            namespace: self.namespace.as_ref(),
+            out: &self.out,
+        };
+        Some((platform, Task::Compile(task)))
+    }
+}
+
 pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
     let start = Instant::now();
     let load = || {
@@ -144,42 +156,9 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
             write_texts(files(&spec, &infrastructure), &arguments.out, function)
         }
         CompileFormat::Envoy => write_envoy(&load()?.0, arguments),
-        CompileFormat::Platform(platform) => write_platform(platform, arguments),
+        CompileFormat::Platform(_) => unreachable!("`Cli::run` has forwarded it to an add-on"),
     }
     .map(|()| 0)
-}
-
-fn write_platform(platform: Platform, arguments: &CompileArgs) -> Result<(), CommandError> {
-    let loaded = platform::load(platform, &arguments.source, &arguments.build)?;
-    let files = match platform {
-        Platform::Kubernetes => {
-            let options =
-                arguments.kubernetes.options(&loaded, arguments.kubernetes_version, arguments.namespace.as_ref());
-            let manifests = kubernetes::compile(&loaded.spec, &options)?;
-            platform::report(&manifests.differences);
-            for ((namespace, name), kind) in &manifests.secrets {
-                let form = match kind {
-                    SecretKind::Value => "with the key \"value\"",
-                    SecretKind::RegistryLogin => "as docker-registry",
-                    SecretKind::Certificate => "as tls",
-                };
-                warn(&format!("secret(): make the Secret {namespace}/{name} yourself, {form}"));
-            }
-            if manifests.rollouts.values().any(kubernetes::rollout::Policy::needs_controller) {
-                warn("after, canary(), blue_green(), rollback: they hold only with `icefield apply --on kubernetes`");
-            }
-            manifests.files()
-        }
-        Platform::Nomad => {
-            let jobs = nomad::compile(&loaded.spec, &loaded.packages)?;
-            platform::report(&jobs.differences);
-            if jobs.jobs.iter().any(|job| !job.after.is_empty()) {
-                warn("after: it holds only with `icefield apply --on nomad`");
-            }
-            jobs.files()
-        }
-    };
-    write_texts(files, &arguments.out, "service() and no job()")
 }
 
 fn write_nodes(
@@ -269,7 +248,7 @@ fn warn(text: &str) {
 }
 
 /// Writes the files that the calls of `function` give.
-fn write_texts(files: Vec<NamedText>, folder: &Path, function: &str) -> Result<(), CommandError> {
+pub(crate) fn write_texts(files: Vec<NamedText>, folder: &Path, function: &str) -> Result<(), CommandError> {
     let mut artefacts = Artefacts::open(folder)?;
     artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;
     match artefacts.finish()? {

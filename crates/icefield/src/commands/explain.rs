@@ -7,7 +7,7 @@ use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::commands::naming::service_or_replica;
 use crate::commands::status::unknown_service;
-use crate::platform::{OnArgs, Platform, kubernetes, unsupported};
+use crate::platform::{Delegation, OnArgs, Task};
 use crate::{connect, output, render};
 
 /// Explains why replicas run where they do, or fit nowhere
@@ -27,20 +27,16 @@ pub(crate) struct ExplainArgs {
     on: OnArgs,
 }
 
+impl ExplainArgs {
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        let Some(platform) = self.on.on else { return Ok(None) };
+        let (service, index) = service_or_replica(&self.what)?;
+        Ok(Some((platform, Task::Explain { on: &self.on, service, index, json: self.json.json })))
+    }
+}
+
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
-    match arguments.on.on {
-        Some(Platform::Kubernetes) => {
-            return connect::runtime()?.block_on(kubernetes::explain(
-                &arguments.on,
-                &service,
-                index,
-                arguments.json.json,
-            ));
-        }
-        Some(other) => return Err(unsupported("`explain`", other)),
-        None => {}
-    }
     let client = connect::require_to_read(cluster, arguments.stale)?;
     let mut answer = connect::runtime()?.block_on(ask(&client, &service))?;
     let service = answer.service.clone();

@@ -8,12 +8,12 @@ use clap::Args;
 use icefield_nix::{Configuration, Nix, NixError};
 use icefield_spec::{Bytes, Cpu, Name};
 
-use super::{import_compose, import_kubernetes};
+use super::import_compose;
 use crate::building::NixArguments;
 use crate::command_error::CommandError;
 use crate::imported::{Imported, name_of};
 use crate::output;
-use crate::platform::OnArgs;
+use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 
 /// Writes a file for Compose, Kubernetes or a flake's machines
 ///
@@ -47,19 +47,23 @@ pub(crate) struct ImportArgs {
 /// The number of configurations that are evaluated at a time. Each has a process that holds a whole NixOS in memory.
 const AT_A_TIME: usize = 4;
 
+impl ImportArgs {
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        let import = ManifestImport {
+            on: &self.on,
+            source: Path::new(&self.flake),
+            cluster: self.cluster.as_ref(),
+            out: self.out.as_deref(),
+        };
+        Ok(import.platform()?.map(|platform| (platform, Task::Import(import))))
+    }
+}
+
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
-    let (source, cluster) = (Path::new(&arguments.flake), arguments.cluster.as_ref().map(Name::as_str));
-    let text = match import_kubernetes::declaration(source, &arguments.on, cluster)? {
-        None => import_compose::find_compose_file(source)
-            .map(|file| import_compose::declaration(&file, arguments.out.as_deref(), cluster))
-            .transpose()?,
-        text => text,
-    };
-    if let Some(text) = text {
-        match &arguments.out {
-            Some(path) => write(path, &text)?,
-            None => output::content(&text)?,
-        }
+    let out = arguments.out.as_deref();
+    if let Some(file) = import_compose::find_compose_file(Path::new(&arguments.flake)) {
+        let cluster = arguments.cluster.as_ref().map(Name::as_str);
+        write(out, &import_compose::declaration(&file, out, cluster)?)?;
         return Ok(0);
     }
     let failed = |error: NixError| CommandError::new("cannot import").cause(error.to_string());
@@ -86,7 +90,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let cluster = arguments.cluster.clone().or_else(|| name_of(last_part(&flake)));
     let imported = Imported {
         cluster: cluster.ok_or_else(|| CommandError::new("the cluster needs a name").hint("--cluster NAME"))?,
-        flake: named(&arguments.flake, folder.as_deref(), arguments.out.as_deref())?,
+        flake: named(&arguments.flake, folder.as_deref(), out)?,
         cpu: arguments.cpu,
         memory: arguments.memory,
         configurations,
@@ -94,10 +98,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     };
     if found > 0 {
         let text = imported.text().map_err(|reason| CommandError::new("cannot import").cause(reason))?;
-        match &arguments.out {
-            Some(path) => write(path, &text)?,
-            None => output::content(&text)?,
-        }
+        write(out, &text)?;
     }
     if failures.is_empty() {
         return Ok(0);
@@ -160,7 +161,9 @@ fn last_part(flake: &str) -> &str {
     path.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default()
 }
 
-fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+/// Writes to a new file, or without one to standard output.
+pub(crate) fn write(path: Option<&Path>, text: &str) -> Result<(), CommandError> {
+    let Some(path) = path else { return output::content(text) };
     let written =
         OpenOptions::new().write(true).create_new(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| {

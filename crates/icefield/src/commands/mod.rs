@@ -26,7 +26,6 @@ pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod import;
 mod import_compose;
-mod import_kubernetes;
 pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod join_token;

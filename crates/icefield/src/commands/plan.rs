@@ -13,7 +13,7 @@ use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::commands::apply::{send_packages, standing_failure};
 use crate::followed::Followed;
-use crate::platform::Intent;
+use crate::platform::{Delegation, Intent};
 use crate::saved_plan::SavedPlan;
 use crate::source::{Evaluated, Source};
 use crate::wanted::{Wanted, WantedArgs};
@@ -54,16 +54,14 @@ struct PlanWithSchedule<'a> {
     schedule: Option<&'a Schedule>,
 }
 
+impl PlanArgs {
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        self.wanted.delegation(&self.build, self.allow_unplaced, Intent::Plan { json: self.json.json })
+    }
+}
+
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
     let wanted = &arguments.wanted;
-    if let Some(platform) = wanted.on.on {
-        return wanted.deploy(
-            platform,
-            &arguments.build,
-            arguments.allow_unplaced,
-            Intent::Plan { json: arguments.json.json },
-        );
-    }
     let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.declaration.is_some();
     let client = match arguments.offline {
         true => None,

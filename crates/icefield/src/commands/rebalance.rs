@@ -13,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::commands::apply;
 use crate::followed::Followed;
 use crate::paint::style;
-use crate::platform::{Intent, OnArgs, Platform, kubernetes, unsupported};
+use crate::platform::{Delegation, Intent, OnArgs, Task};
 use crate::render::LiveText;
 use crate::status_follower::StatusFollower;
 use crate::{addon, connect, output, render};
@@ -77,21 +77,17 @@ fn solver() -> impl TypedValueParser<Value = SolverArg> {
     PossibleValuesParser::new(all().map(|(word, _)| word)).try_map(find)
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8, CommandError> {
-    match arguments.on.on {
-        Some(Platform::Kubernetes) => {
-            let follow = (!arguments.no_wait).then(|| arguments.timeout.duration());
-            let intent = if arguments.json.json {
-                Intent::Plan { json: true }
-            } else {
-                Intent::Apply { yes: arguments.yes, follow }
-            };
-            let time = Duration::from_secs(arguments.seconds);
-            return connect::runtime()?.block_on(kubernetes::rebalance(&arguments.on, time, arguments.moves, intent));
-        }
-        Some(other) => return Err(unsupported("`rebalance`", other)),
-        None => {}
+impl RebalanceArgs {
+    pub(crate) fn delegation(&self) -> Delegation<'_> {
+        let platform = self.on.on?;
+        let follow = (!self.no_wait).then(|| self.timeout.duration());
+        let intent = if self.json.json { Intent::Plan { json: true } } else { Intent::Apply { yes: self.yes, follow } };
+        let search_time = Duration::from_secs(self.seconds);
+        Some((platform, Task::Rebalance { on: &self.on, search_time, max_moves: self.moves, intent }))
     }
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         if arguments.stop {

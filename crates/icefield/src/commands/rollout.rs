@@ -10,7 +10,7 @@ use crate::commands::following::{FollowArgs, FollowState, follow};
 use crate::commands::naming::{full_name, service_or_replica};
 use crate::commands::rollout_target::RolloutTarget;
 use crate::commands::status::{on_platform, unknown_service};
-use crate::platform::{OnArgs, Platform, Steering, kubernetes, nomad, unsupported};
+use crate::platform::{Delegation, OnArgs, Steering, Task, unsupported};
 use crate::{connect, output, render};
 
 /// Shows, pauses, confirms, undoes or retries updates
@@ -89,38 +89,34 @@ struct OfService {
     on: OnArgs,
 }
 
-/// Steers a rollout on another platform. Nothing else may take its next steps there, so a confirmation is followed too.
-fn steer(
-    platform: Platform,
-    of: &OfService,
-    action: RolloutAction,
-    to: Option<&str>,
-    follow: Option<FollowArgs>,
-) -> Result<u8, CommandError> {
-    let (service, steering) = match (&of.of, action, to) {
-        _ if of.json.json => return Err(unsupported("--json", platform)),
-        (RolloutTarget::Service(service), RolloutAction::Undo, None) => (service, Steering::Undo),
-        (RolloutTarget::Service(service), RolloutAction::Retry, _) => (service, Steering::Retry),
-        (RolloutTarget::Service(service), RolloutAction::Confirm, _) => (service, Steering::Confirm),
-        _ => return Err(unsupported("a base, a pause or --to", platform)),
-    };
-    let limit = follow.map_or(Some(std::time::Duration::from_secs(600)), FollowArgs::limit);
-    connect::runtime()?.block_on(async {
-        match platform {
-            Platform::Kubernetes => kubernetes::steer(&of.on, service, steering, limit).await,
-            Platform::Nomad => nomad::steer(&of.on, service, steering, limit).await,
+impl RolloutArgs {
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        // Nothing else may take the next steps of a rollout on another platform, so a confirmation is followed too.
+        const CONFIRM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+        let (of, steering, timeout) = match &self.command {
+            RolloutCommand::Status { of, json, on, .. } => return on_platform(on, of.as_deref(), *json),
+            RolloutCommand::History { .. } => return Ok(None),
+            RolloutCommand::Undo { of, to: None, follow } => (of, Some(Steering::Undo), follow.limit()),
+            RolloutCommand::Retry { of, follow } => (of, Some(Steering::Retry), follow.limit()),
+            RolloutCommand::Confirm(of) => (of, Some(Steering::Confirm), Some(CONFIRM_TIMEOUT)),
+            RolloutCommand::Undo { of, .. } | RolloutCommand::Pause(of) | RolloutCommand::Resume(of) => {
+                (of, None, None)
+            }
+        };
+        let Some(platform) = of.on.on else { return Ok(None) };
+        if of.json.json {
+            return Err(unsupported("--json", platform));
         }
-    })
+        let (RolloutTarget::Service(service), Some(steering)) = (&of.of, steering) else {
+            return Err(unsupported("a base, a pause or --to", platform));
+        };
+        Ok(Some((platform, Task::Steer { on: &of.on, service, steering, timeout })))
+    }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, CommandError> {
     let (of, action, to, followed) = match &arguments.command {
-        RolloutCommand::Status { of, json, stale, on } => {
-            return match on.on {
-                Some(platform) => on_platform(platform, on, of.as_deref(), *json),
-                None => status(cluster, of.as_deref(), *json, *stale),
-            };
-        }
+        RolloutCommand::Status { of, json, stale, .. } => return status(cluster, of.as_deref(), *json, *stale),
         RolloutCommand::History { of: RolloutTarget::Service(service), json, stale } => {
             return history(cluster, service, *json, *stale);
         }
@@ -133,9 +129,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
         RolloutCommand::Resume(of) => (of, RolloutAction::Resume, None, None),
         RolloutCommand::Confirm(of) => (of, RolloutAction::Confirm, None, None),
     };
-    if let Some(platform) = of.on.on {
-        return steer(platform, of, action, to, followed);
-    }
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let rollout = match (&of.of, to) {

@@ -6,7 +6,7 @@ use icefield_spec::Name;
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
-use crate::platform::{OnArgs, Platform, kubernetes, nomad, unsupported};
+use crate::platform::{Delegation, OnArgs, Task};
 use crate::{connect, output, render};
 
 /// Shows services, replicas and nodes as they are now
@@ -23,27 +23,24 @@ pub(crate) struct StatusArgs {
     on: OnArgs,
 }
 
-/// Shows the services of another platform, or one of them.
-pub(crate) fn on_platform(
-    platform: Platform,
-    on: &OnArgs,
+/// Returns the task of showing the services of another platform, or one of them, if `--on` names a platform.
+pub(crate) fn on_platform<'a>(
+    on: &'a OnArgs,
     service: Option<&str>,
     json: JsonArgs,
-) -> Result<u8, CommandError> {
+) -> Result<Delegation<'a>, CommandError> {
+    let Some(platform) = on.on else { return Ok(None) };
     let service = service.map(service_or_replica).transpose()?.map(|(service, _)| service);
-    connect::runtime()?.block_on(async {
-        match platform {
-            Platform::Kubernetes => kubernetes::status(on, service.as_ref(), json.json).await,
-            Platform::Nomad if json.json => Err(unsupported("--json", platform)),
-            Platform::Nomad => nomad::status(on, service.as_ref()).await,
-        }
-    })
+    Ok(Some((platform, Task::Status { on, service, json: json.json })))
+}
+
+impl StatusArgs {
+    pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        on_platform(&self.on, self.service.as_deref(), self.json)
+    }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, CommandError> {
-    if let Some(platform) = arguments.on.on {
-        return on_platform(platform, &arguments.on, arguments.service.as_deref(), arguments.json);
-    }
     let client = connect::require_to_read(cluster, arguments.stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(written) = &arguments.service {
@@ -72,7 +69,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
 }
 
 /// Returns the error for a service that the cluster does not have. It suggests one that exists.
-pub(crate) fn unknown_service<'a>(name: &str, known: impl Iterator<Item = &'a str> + Clone) -> CommandError {
+pub fn unknown_service<'a>(name: &str, known: impl Iterator<Item = &'a str> + Clone) -> CommandError {
     let error = CommandError::new(format!("there is no service {name:?}"));
     if known.clone().next().is_none() {
         return error.hint("the cluster has none; `icefield apply FILE` declares services");

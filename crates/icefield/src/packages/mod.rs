@@ -21,7 +21,7 @@ use crate::home::home;
 const KEEP: Duration = Duration::from_secs(3600);
 
 /// Opens the packages that this user's commands have packed.
-pub(crate) fn open() -> Result<Packages, CommandError> {
+pub fn open() -> Result<Packages, CommandError> {
     let folder = home()?.join("packages");
     Packages::open(folder).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
 }

@@ -1,41 +1,53 @@
-//! The commands as they work with `--on kubernetes` and `--on nomad`.
+//! The interface to the Kubernetes and Nomad add-ons.
+//!
+//! Options such as `--on nomad` belong to built-in commands, so that help, completion and usage errors need no add-on. If a
+//! command has a [`Task`] for a platform, `icefield` forwards its whole command line to that add-on, where [`run_forwarded`]
+//! parses it again. The other items let an add-on ask, follow and fail as the built-in commands do.
 
-mod bridge;
-pub(crate) mod kubernetes;
-pub(crate) mod nomad;
-mod program_files;
+mod import;
+mod task;
 
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use console::Term;
 use icefield_lang::PLATFORM_VARIABLE;
-use icefield_platforms::kubernetes::{IstioMode, Options, Version};
-use icefield_platforms::{Difference, PackageFiles, Refused, summary};
-use icefield_spec::{Bytes, Cpu, Machine, Name, Node, ResolvedSpec};
+use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
 
-pub(crate) use self::bridge::{BridgeArgs, run as run_bridge};
+pub use self::import::{LARGEST_INPUT, ManifestImport};
+pub(crate) use self::task::Delegation;
+pub use self::task::{CompileTask, DeployTask, Task, run_forwarded};
 use crate::args::SourceArgs;
 use crate::building::{BuildArguments, build_closures};
+pub use crate::clock_arguments::ChronyArgument;
 use crate::command_error::CommandError;
-use crate::commands::apply::{AS_DECLARED, INTERRUPTED, ProgressView, confirmed, follow_progress};
-use crate::paint::{one_line, style};
+use crate::commands::apply::{AS_DECLARED, INTERRUPTED, confirmed, follow_progress};
+pub use crate::commands::apply::{ProgressView, UNFINISHED};
+pub use crate::commands::status::unknown_service;
+pub use crate::local_secret::{local_secret_bytes, secret_variable};
+use crate::packages;
+pub use crate::progress::{Progress, Tally};
 use crate::render::LiveText;
 use crate::source::Source;
-use crate::{output, packages};
 
 /// The heading of the options in the help.
 const HEADING: &str = "Other platforms";
 
+/// The default of `--base-image`.
+pub const BASE_IMAGE: &str = "docker.io/library/debian:13-slim";
+
 /// An orchestrator other than Icefield's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Platform {
+pub enum Platform {
+    /// Needs the add-on icefield-kubernetes
     Kubernetes,
+    /// Needs the add-on icefield-nomad
     Nomad,
 }
 
 impl Platform {
-    pub(crate) const fn name(self) -> &'static str {
+    /// Returns the value of `--on`, which is also the name of the add-on.
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Kubernetes => "kubernetes",
             Self::Nomad => "nomad",
@@ -45,118 +57,99 @@ impl Platform {
 
 /// The options that choose another platform's cluster.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct OnArgs {
+pub struct OnArgs {
     /// Work on a cluster of Kubernetes (as kubectl finds it) or of Nomad ($NOMAD_ADDR)
     #[arg(long, value_name = "PLATFORM", help_heading = HEADING)]
-    pub(crate) on: Option<Platform>,
+    pub on: Option<Platform>,
     /// The context of the kubeconfig, if not its current one
     #[arg(long, value_name = "NAME", requires = "on", help_heading = HEADING)]
-    pub(crate) context: Option<String>,
+    pub context: Option<String>,
     /// The platform's namespace for services without one [default: the cluster's name on Kubernetes]
     #[arg(long, value_name = "NAME", requires = "on", help_heading = HEADING)]
-    pub(crate) namespace: Option<Name>,
+    pub namespace: Option<Name>,
 }
 
+/// The value of `--istio`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum IstioChoice {
+pub enum IstioChoice {
+    /// A proxy in each pod
     Sidecar,
+    /// A proxy on each node
     Ambient,
+    /// No objects for Istio
     Off,
 }
 
 /// The facts about a Kubernetes cluster that a file does not have.
 #[derive(Debug, Args)]
-pub(crate) struct KubernetesArgs {
+pub struct KubernetesArgs {
     /// The mode of Istio that carries out mesh() and allow()
     #[arg(long, value_name = "MODE", env = "ICEFIELD_ISTIO", help_heading = HEADING)]
-    istio: Option<IstioChoice>,
+    pub istio: Option<IstioChoice>,
     /// The GatewayClass of gateways [default: istio with --istio, else the cluster's only one]
     #[arg(long, value_name = "NAME", env = "ICEFIELD_GATEWAY_CLASS", help_heading = HEADING)]
-    gateway_class: Option<String>,
+    pub gateway_class: Option<String>,
     /// The image in which the files of exec(…, package = …) run on Kubernetes
-    #[arg(long, value_name = "IMAGE", env = "ICEFIELD_BASE_IMAGE", default_value = Options::BASE_IMAGE, help_heading = HEADING)]
-    base_image: String,
+    #[arg(long, value_name = "IMAGE", env = "ICEFIELD_BASE_IMAGE", default_value = BASE_IMAGE, help_heading = HEADING)]
+    pub base_image: String,
 }
 
-impl KubernetesArgs {
-    /// Returns the options for compiling `loaded`.
-    pub(crate) fn options(&self, loaded: &LoadedSpec, version: Version, namespace: Option<&Name>) -> Options {
-        let istio = match self.istio {
-            Some(IstioChoice::Sidecar) => Some(IstioMode::Sidecar),
-            Some(IstioChoice::Ambient) => Some(IstioMode::Ambient),
-            Some(IstioChoice::Off) | None => None,
-        };
-        let usual = Options::new(version, namespace.unwrap_or(&loaded.spec.cluster).clone());
-        let gateway_class = self.gateway_class.clone().or(istio.map(|_| "istio".into())).unwrap_or(usual.gateway_class);
-        Options {
-            istio,
-            gateway_class,
-            base_image: self.base_image.clone(),
-            packages: loaded.packages.clone(),
-            ..usual
+/// A file to evaluate for a platform, with the options for building it.
+#[derive(Debug)]
+pub struct SpecSource<'a> {
+    pub(crate) platform: Platform,
+    pub(crate) source: &'a SourceArgs,
+    pub(crate) build: &'a BuildArguments,
+}
+
+impl SpecSource<'_> {
+    /// Evaluates the file, packs its packages and builds its closures. The platform's own nodes pull the images.
+    pub fn build(&self) -> Result<Spec, CommandError> {
+        let Self { platform, source, build } = self;
+        let source = Source::find(source)?.with_default(PLATFORM_VARIABLE, platform.name());
+        let mut spec = source.load()?.spec;
+        packages::pack(&mut spec, source.folder())?;
+        // Closures are built for the systems of the declared machines, and a file for another platform may have none.
+        let has_machines = spec.node_count() > 0;
+        if !has_machines {
+            spec.nodes
+                .insert(spec.cluster.clone(), Node { address: None, machine: Machine::new(Cpu::MAX, Bytes::MAX) });
         }
-    }
-}
-
-/// A spec with its closures built and the files of its programs read.
-pub(crate) struct LoadedSpec {
-    pub(crate) spec: ResolvedSpec,
-    pub(crate) packages: PackageFiles,
-}
-
-/// Evaluates a file for a platform. The platform's own nodes pull the images.
-pub(crate) fn load(
-    platform: Platform,
-    source: &SourceArgs,
-    build: &BuildArguments,
-) -> Result<LoadedSpec, CommandError> {
-    let source = Source::find(source)?.with_default(PLATFORM_VARIABLE, platform.name());
-    let mut spec = source.load()?.spec;
-    packages::pack(&mut spec, source.folder())?;
-    // Closures are built for the systems of the declared machines, and a file for another platform may have none.
-    let has_machines = spec.node_count() > 0;
-    if !has_machines {
-        spec.nodes.insert(spec.cluster.clone(), Node { address: None, machine: Machine::new(Cpu::MAX, Bytes::MAX) });
-    }
-    build_closures(&mut spec, source.folder(), build)?;
-    if !has_machines {
-        spec.nodes.clear();
-    }
-    Ok(LoadedSpec { packages: program_files::read(&spec)?, spec: spec.resolve() })
-}
-
-impl From<Refused> for CommandError {
-    fn from(Refused(reasons): Refused) -> Self {
-        let error = summary(&reasons).into_iter().fold(Self::new("the file cannot run there as it is"), Self::cause);
-        error.hint(format!("var({PLATFORM_VARIABLE:?}, default = \"icefield\") tells a file where it runs"))
-    }
-}
-
-/// Writes a line for each difference to standard error.
-pub(crate) fn report(differences: &[Difference]) {
-    for line in summary(differences) {
-        output::print_to_stderr(&format!("{} {}\n", style("!").yellow().for_stderr(), one_line(line)));
+        build_closures(&mut spec, source.folder(), build)?;
+        if !has_machines {
+            spec.nodes.clear();
+        }
+        Ok(spec)
     }
 }
 
 /// The way in which a command goes on once it knows its changes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Intent {
+pub enum Intent {
     /// It only shows them.
-    Plan { json: bool },
+    Plan {
+        /// True for `--json`.
+        json: bool,
+    },
     /// It makes them, and follows them for at most this time.
-    Apply { yes: bool, follow: Option<Duration> },
+    Apply {
+        /// True to skip the confirmation.
+        yes: bool,
+        /// The timeout; `None` for `--no-wait`.
+        follow: Option<Duration>,
+    },
 }
 
 /// The exit code of a plan with changes.
-const CHANGES: u8 = 2;
+pub const CHANGES: u8 = 2;
 
-fn ask(yes: bool, question: &str) -> Result<(), CommandError> {
+/// Asks for confirmation unless `yes`. Fails if the user declines, or standard input is not a terminal.
+pub fn ask(yes: bool, question: &str) -> Result<(), CommandError> {
     if yes || confirmed(question)? { Ok(()) } else { Err(CommandError::new("not applied")) }
 }
 
 /// Follows a platform like Icefield's own cluster, until it is done or the user presses Ctrl-C.
-async fn follow(
+pub async fn follow(
     platform: Platform,
     is_undo: bool,
     limit: Duration,
@@ -181,19 +174,16 @@ async fn follow(
 
 /// A person's request about one rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Steering {
+pub enum Steering {
+    /// Go back to the previous revision.
     Undo,
+    /// Try a failed rollout again.
     Retry,
+    /// Continue a rollout that waits for confirmation.
     Confirm,
 }
 
 /// Returns the error for something that works only on Icefield's own cluster.
-pub(crate) fn unsupported(what: &str, platform: Platform) -> CommandError {
+pub fn unsupported(what: &str, platform: Platform) -> CommandError {
     CommandError::new(format!("{what} does not work --on {}", platform.name()))
-}
-
-/// Returns the error for a service that several declarations have.
-fn ambiguous(service: &str, declarations: &[&str]) -> CommandError {
-    CommandError::new(format!("{service} is in several namespaces: {}", declarations.join(", ")))
-        .hint("--namespace NAME chooses one")
 }

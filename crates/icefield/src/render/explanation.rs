@@ -10,7 +10,7 @@ use crate::render::{Table, count};
 const IN_FULL: usize = 3;
 
 /// Explains why each replica of a service is where it is. `option` is added to the command that it suggests.
-pub(crate) fn explanation(answer: &ServiceExplanation, option: &str) -> String {
+pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
     let replicas = &answer.replicas;
     if replicas.is_empty() {
         return format!("{} has no replica\n", answer.service);

@@ -3,7 +3,7 @@ use icefield_api::RolloutState;
 use crate::paint::{Painted, style};
 
 /// Returns the state of a rollout, in one or two words.
-pub(crate) fn rollout_state(state: RolloutState) -> Painted {
+pub fn rollout_state(state: RolloutState) -> Painted {
     match state {
         RolloutState::Progressing => style("progressing").yellow(),
         RolloutState::Done => style("done").green(),

@@ -1,0 +1,83 @@
+//! Carries what an Icefield cluster foresees into Kubernetes: nodes that are likely to fail, and load that is to come.
+
+use std::collections::BTreeMap;
+
+use icefield_spec::ServiceName;
+use serde_json::json;
+
+use crate::manifests::{Object, ObjectId, PAUSE_IMAGE, keys};
+use crate::model::RISK;
+use crate::rollouts::{self, Rollout, Scope};
+use crate::{ApiError, Kubernetes};
+
+/// The name of the PriorityClass of placeholders, and the label of their pods.
+const RESERVATION: &str = "icefield-reservation";
+/// Its priority. It is the lowest for which the cluster autoscaler still adds nodes.
+const PRIORITY: i32 = -10;
+
+/// The expectations of an Icefield cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Advice {
+    /// The level of risk (`raised` or `high`) of each node that it knows, or `None` if the node has none.
+    pub risks: BTreeMap<String, Option<&'static str>>,
+    /// The most replicas that each service is expected to need soon.
+    pub replicas: BTreeMap<ServiceName, u32>,
+}
+
+/// Marks the nodes of the same names, and reserves room for the expected replicas. Returns a line for each change.
+pub async fn carry(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
+    let mut changes = Vec::new();
+    for node in api.list("Node", "", "").await? {
+        let id = node.id();
+        if let Some(risk) = advice.risks.get(&id.name).filter(|risk| **risk != node.annotation(RISK)) {
+            api.patch(&id, &json!({ "metadata": { "annotations": { RISK: risk } } })).await?;
+            changes.push(format!("{}: the risk is {}", id.name, risk.unwrap_or("gone")));
+        }
+    }
+    for rollout in rollouts::read(api, scope).await?.iter().filter(|own| own.live.text("/kind") == "Deployment") {
+        let service = &rollout.record.policy.service;
+        let count =
+            advice.replicas.get(service).map_or(0, |expected| expected.saturating_sub(rollout.counts().desired));
+        let wanted = placeholders(rollout, count);
+        let live = api.get(&wanted.id()).await?;
+        let is_own = |live: &Object| live.text("/metadata/ownerReferences/0/uid") == rollout.live.text("/metadata/uid");
+        if live.as_ref().map_or(count == 0, |live| !is_own(live) || live.count("/spec/replicas") == count) {
+            continue;
+        }
+        let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION }, "value": PRIORITY, "preemptionPolicy": "Never" });
+        api.apply(&Object(class)).await?;
+        api.apply(&wanted).await?;
+        changes.push(format!("{service}: room for {count} more replicas is reserved"));
+    }
+    Ok(changes)
+}
+
+/// Returns a Deployment of pods that do nothing, take the room of a service's replicas, and give way to them.
+fn placeholders(rollout: &Rollout, count: u32) -> Object {
+    let (ObjectId { namespace, name, .. }, pod) =
+        (rollout.live.id(), &rollout.record.target.0["spec"]["template"]["spec"]);
+    let labels = json!({ RESERVATION: name, keys::PLACEMENT: keys::ENGINE });
+    let security = json!({
+        "runAsUser": 65535,
+        "runAsNonRoot": true,
+        "allowPrivilegeEscalation": false,
+        "capabilities": { "drop": ["ALL"] },
+        "seccompProfile": { "type": "RuntimeDefault" },
+    });
+    let resources = &pod["containers"][0]["resources"];
+    let spec = json!({
+        "priorityClassName": RESERVATION,
+        "terminationGracePeriodSeconds": 0,
+        "automountServiceAccountToken": false,
+        "affinity": { "nodeAffinity": pod["affinity"]["nodeAffinity"] },
+        "tolerations": pod["tolerations"],
+        "containers": [{ "name": "reservation", "image": PAUSE_IMAGE, "resources": resources, "securityContext": security }],
+    });
+    let owner = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": name, "uid": rollout.live.text("/metadata/uid") });
+    Object(json!({
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": { "namespace": namespace, "name": format!("{name}-reserved"), "ownerReferences": [owner] },
+        "spec": { "replicas": count, "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": spec } },
+    }))
+}

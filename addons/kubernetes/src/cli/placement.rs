@@ -1,0 +1,114 @@
+//! `explain` and `rebalance`. Both feed the engine with the cluster as this user sees it.
+
+use std::time::{Duration, Instant};
+
+use icefield::platform::{Intent, OnArgs, UNFINISHED, ask};
+use icefield::render::{Table, count};
+use icefield::{CommandError, output, render};
+use icefield_api::{ExplainedReplica, ServiceExplanation};
+use icefield_placement::Effort;
+use icefield_spec::{ReplicaIndex, ServiceName};
+use serde_json::json;
+
+use super::{ambiguous, connect};
+use crate::controller::has_leader;
+use crate::model::{PodFacts, Snapshot};
+
+pub(crate) async fn explain(
+    on: &OnArgs,
+    service: &ServiceName,
+    index: Option<ReplicaIndex>,
+    json: bool,
+) -> Result<u8, CommandError> {
+    let snapshot = Snapshot::read(&connect(on).await?).await?;
+    // `batch/worker` is in the namespace batch, or in the one that a declaration has for it.
+    let fits = |namespace: &&str| match (on.namespace.as_ref().map(|own| own.as_str()), service.namespace()) {
+        (Some(first), Some(own)) => *namespace == format!("{first}-{own}"),
+        (Some(first), None) => *namespace == first,
+        (None, Some(own)) => *namespace == own || namespace.ends_with(&format!("-{own}")),
+        (None, None) => true,
+    };
+    let mut namespaces: Vec<&str> = snapshot.namespaces_with(service.name()).into_iter().filter(fits).collect();
+    // kubectl shows the names of pods, so those are taken too.
+    let is_named = |pod: &PodFacts| pod.id.name == service.name() && fits(&pod.id.namespace.as_str());
+    let named: Vec<_> = snapshot.pods.iter().filter(|pod| namespaces.is_empty() && is_named(pod)).collect();
+    namespaces.extend(named.iter().map(|pod| pod.id.namespace.as_str()));
+    let group = named.first().map_or(service.name(), |pod| &pod.group);
+    let mut explained = match namespaces[..] {
+        [] => {
+            return Err(CommandError::new(format!(
+                "there is no pod {service}, and no service or controller of that name has pods"
+            )));
+        }
+        [only] => snapshot.explain(only, group),
+        _ => return Err(ambiguous(service.as_str(), &namespaces)),
+    };
+    explained.retain(|(_, explanation)| index.is_none_or(|index| explanation.replica.index == index));
+    explained.retain(|(pod, _)| named.is_empty() || is_named(pod));
+    let service: &ServiceName = &group.parse().ok().filter(|_| !named.is_empty()).unwrap_or_else(|| service.clone());
+    let mut pods = Table::new(["REPLICA", "POD"]);
+    let replicas = explained.into_iter().map(|(pod, mut explanation)| {
+        explanation.replica.service = service.clone();
+        pods.row([explanation.replica.to_string(), format!("{}/{}", pod.id.namespace, pod.id.name)]);
+        let decided = pod.reason.clone().unwrap_or_else(|| "Kubernetes has placed it by itself".into());
+        ExplainedReplica { decided: Some(icefield::paint::one_line(decided)), lost: false, explanation }
+    });
+    let answer = ServiceExplanation { schema: 1, service: service.clone(), replicas: replicas.collect(), stale: None };
+    if json {
+        output::json(&answer)
+    } else {
+        output::print(&format!("{}\n{}", pods.render(), render::explanation(&answer, " --on kubernetes")))
+    }
+    .map(|()| 0)
+}
+
+/// Searches for `time`, and proposes at most `most` evictions.
+pub(crate) async fn rebalance(
+    on: &OnArgs,
+    time: Duration,
+    most: Option<u32>,
+    intent: Intent,
+) -> Result<u8, CommandError> {
+    let api = connect(on).await?;
+    let snapshot = Snapshot::read(&api).await?;
+    let is_in_scope = |pod: &PodFacts| on.namespace.as_ref().is_none_or(|own| *own == pod.id.namespace.as_str());
+    let start = Instant::now();
+    let (stop, spent) = (|| start.elapsed() >= time, || start.elapsed().div_duration_f64(time));
+    let moves = Some(most.map_or((snapshot.pods.len() / 10).max(10), |most| most as usize));
+    let (found, moves) = snapshot
+        .improve(&is_in_scope, &Effort { seed: 1, threads: 1, steps: None, moves, stop: &stop, spent: Some(&spent) });
+    let (before, after) = (found.before.points(), found.after.points());
+    let Intent::Apply { yes, follow } = intent else {
+        let moves: Vec<_> = moves.iter().map(|own| json!({ "pod": own.pod.id, "to": own.to })).collect();
+        return output::json(&json!({ "schema": 1, "before": before, "after": after, "moves": moves })).map(|()| 0);
+    };
+    if moves.is_empty() {
+        return output::line(&format!("No better layout was found. The present one costs {before:.2} points."))
+            .map(|()| 0);
+    }
+    let mut table = Table::new(["POD", "TO", "BECAUSE"]);
+    for own in &moves {
+        table.row([format!("{}/{}", own.pod.id.namespace, own.pod.id.name), own.to.clone(), own.reason.clone()]);
+    }
+    let evictions = count(moves.len() as u64, "eviction");
+    output::print(&format!(
+        "{}\nThe layout costs {before:.2} points; {evictions} would make that {after:.2}.\n",
+        table.render()
+    ))?;
+    if !has_leader(&api).await {
+        return Err(CommandError::new("no bridge runs that would lead the new pods to these nodes")
+            .hint("`icefield bridge install`"));
+    }
+    let limit = follow.ok_or_else(|| CommandError::new("it is this command that evicts the pods, so it must wait"))?;
+    ask(yes, "Evict them, one after the other?")?;
+    let deadline = tokio::time::Instant::now() + limit;
+    for own in &moves {
+        let late = |_| {
+            let message = format!("{} was not replaced in time; its disruption budget may not allow it", own.pod.id);
+            CommandError::new(message).code(UNFINISHED)
+        };
+        tokio::time::timeout_at(deadline, crate::rebalance::carry_out(&api, own)).await.map_err(late)??;
+        output::line(&format!("{} is replaced", own.pod.id.name))?;
+    }
+    Ok(0)
+}

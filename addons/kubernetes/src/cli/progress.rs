@@ -1,0 +1,144 @@
+//! Rollouts on Kubernetes in the words of Icefield's own.
+
+use std::collections::BTreeMap;
+
+use icefield::paint::{one_line, style};
+use icefield::platform::{Progress, ProgressView, Tally};
+use icefield::render::{Table, rollout_state};
+use icefield_api::RolloutState;
+use icefield_spec::ServiceName;
+use serde::Serialize;
+
+use crate::manifests::ObjectId;
+use crate::manifests::rollout::{Phase, ReplicaCounts, revision_of};
+use crate::rollouts::Rollout;
+use crate::{ApiError, Kubernetes};
+
+/// The most workloads whose pods are asked for their trouble at one time. No more lines are shown.
+const EXAMINED: usize = 12;
+
+/// The status of one workload.
+#[derive(Serialize)]
+pub(super) struct WorkloadRow {
+    name: ServiceName,
+    namespace: String,
+    is_job: bool,
+    healthy: u32,
+    desired: u32,
+    revision: String,
+    rollout: RolloutState,
+    /// The cause of its wait or its failure; empty if it is as declared.
+    note: String,
+}
+
+/// Describes workloads. `all` has their dependencies.
+pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -> Vec<WorkloadRow> {
+    let (mut rows, mut examined) = (Vec::new(), 0);
+    for rollout in shown {
+        let (record, counts) = (&rollout.record, rollout.counts());
+        let (mut note, has_slow_pods) = note(rollout, &counts, all);
+        if has_slow_pods && examined < EXAMINED {
+            examined += 1;
+            note.extend(rollout.trouble(api).await.ok().flatten().map(|trouble| format!(", {trouble}")));
+        }
+        rows.push(WorkloadRow {
+            name: record.policy.service.clone(),
+            namespace: rollout.live.id().namespace,
+            is_job: counts.is_job,
+            healthy: counts.available,
+            desired: counts.desired,
+            revision: counts.revision,
+            rollout: match record.phase {
+                Phase::Done => RolloutState::Done,
+                Phase::Failed => RolloutState::Failed,
+                Phase::RollingBack => RolloutState::RollingBack,
+                Phase::RolledBack => RolloutState::RolledBack,
+                _ => RolloutState::Progressing,
+            },
+            note: one_line(note),
+        });
+    }
+    rows.sort_by(|a, b| (a.is_job, &a.namespace, &a.name).cmp(&(b.is_job, &b.namespace, &b.name)));
+    rows
+}
+
+/// Says what a rollout waits for, and returns true with it if that is pods.
+fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, bool) {
+    let (record, target) = (&rollout.record, revision_of(&rollout.record.target));
+    let note = match record.phase {
+        _ if record.earlier.is_some() => "waits for the last rollout, which has switched already, to end".into(),
+        Phase::Waiting if rollout.trial_counts().is_some() => "waits for the pods of the last trial to end".into(),
+        Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waits for {name}")),
+        Phase::Trying => {
+            let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());
+            return (format!("{healthy}/{} of {target} on trial healthy", record.trial.unwrap_or(0)), true);
+        }
+        Phase::Holding if record.needs_confirmation() => {
+            format!("{target} is healthy; `icefield rollout confirm {} --on kubernetes` goes on", record.policy.service)
+        }
+        Phase::Holding => format!("{target} is healthy, and must stay so for a while"),
+        Phase::Switched => format!("switched to {target}; the old replicas are kept for a while"),
+        Phase::Done if counts.is_complete() => String::new(),
+        Phase::Rolling | Phase::Done if counts.is_job => return ("runs".into(), true),
+        Phase::Rolling | Phase::Done if !counts.is_current => "waits for Kubernetes to take up the change".into(),
+        Phase::Rolling | Phase::Done => {
+            return (format!("{}/{} of {target} healthy", counts.healthy_new(), counts.desired), true);
+        }
+        Phase::RollingBack => format!("rolling back, because {}", record.reason),
+        Phase::RolledBack => format!("rolled back, because {}", record.reason),
+        Phase::Failed => record.reason.clone(),
+    };
+    (note, false)
+}
+
+pub(super) fn table(rows: &[WorkloadRow]) -> String {
+    let mut table = Table::new(["SERVICE", "HEALTHY", "NAMESPACE", "REVISION", "ROLLOUT", "NOTE"]);
+    for row in rows {
+        let healthy = if row.is_job { "job".to_owned() } else { format!("{}/{}", row.healthy, row.desired) };
+        let healthy = if row.healthy >= row.desired { style(healthy).green() } else { style(healthy).yellow() };
+        let state = rollout_state(row.rollout).to_string();
+        table.row([
+            row.name.to_string(),
+            healthy.to_string(),
+            row.namespace.clone(),
+            row.revision.clone(),
+            state,
+            row.note.clone(),
+        ]);
+    }
+    table.render()
+}
+
+/// Returns the progress of the workloads in `revisions` towards those, or away from them if `is_undo`.
+pub(super) async fn view(
+    api: &Kubernetes,
+    stepped: Vec<(Rollout, Option<ApiError>)>,
+    revisions: &BTreeMap<ObjectId, String>,
+    is_undo: bool,
+) -> ProgressView {
+    let mut tally = Tally::default();
+    let is_followed = |rollout: &Rollout| {
+        revisions.get(&rollout.live.id()).is_some_and(|own| own == revision_of(&rollout.record.target))
+    };
+    for (rollout, error) in stepped.iter().filter(|(rollout, _)| is_followed(rollout)) {
+        tally.waiting.extend(error.iter().map(|error| one_line(format!("{}: {error}", rollout.record.policy.service))));
+    }
+    let all: Vec<Rollout> = stepped.into_iter().map(|(rollout, _)| rollout).collect();
+    let followed: Vec<Rollout> = all.iter().filter(|rollout| is_followed(rollout)).cloned().collect();
+    if followed.len() < revisions.len() {
+        return ProgressView { progress: Progress::Superseded, table: String::new() };
+    }
+    tally.asking = followed.iter().filter(|own| own.record.needs_confirmation()).count();
+    tally.following =
+        followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.awaited(&all).is_some()).count();
+    let rows = rows(api, &followed, &all).await;
+    for row in rows.iter().filter(|row| !row.note.is_empty()) {
+        let line = format!("{}{}: {}", if row.is_job { "job " } else { "" }, row.name, row.note);
+        match row.rollout {
+            RolloutState::RolledBack if is_undo => {}
+            RolloutState::Failed | RolloutState::RolledBack => tally.failed.push(line),
+            _ => tally.waiting.push(line),
+        }
+    }
+    ProgressView { progress: tally.progress(0), table: table(&rows) }
+}

@@ -1,0 +1,45 @@
+//! The grade of a node's clock as its label.
+
+use std::time::Duration;
+
+use icefield_spec::Nanos;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::manifests::{ObjectId, keys};
+use crate::{ApiError, Kubernetes};
+
+/// The time after which an unchanged label is written again, in case that somebody has removed it.
+const REFRESH: Duration = Duration::from_secs(60);
+
+/// Keeps the label of a node at the grades that `next_grade` returns, until `end`. Then it removes the label, because nobody
+/// vouches for it any more. A kubelet's credentials are enough for that.
+///
+/// # Errors
+/// The first or the last change has failed. Those between are logged, and tried again.
+pub async fn keep_label(
+    api: &Kubernetes,
+    node: &str,
+    mut next_grade: impl AsyncFnMut() -> Option<Nanos>,
+    end: impl Future<Output = ()>,
+) -> Result<(), ApiError> {
+    let id = ObjectId::new("Node", "", node);
+    let label = async |grade: Option<Nanos>| {
+        let labels = json!({ keys::CLOCK: grade.map(|grade| grade.get().to_string()) });
+        api.patch(&id, &json!({ "metadata": { "labels": labels } })).await.map(|_| (grade, Instant::now()))
+    };
+    let mut written = Some(label(next_grade().await).await?);
+    let keeping = async {
+        loop {
+            let grade = next_grade().await;
+            if written.is_none_or(|(known, at)| known != grade || at.elapsed() >= REFRESH) {
+                written = label(grade).await.inspect_err(|error| tracing::warn!("{error}")).ok();
+            }
+        }
+    };
+    tokio::select! {
+        () = keeping => {}
+        () = end => {}
+    }
+    label(None).await.map(drop)
+}

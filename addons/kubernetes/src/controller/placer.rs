@@ -1,0 +1,196 @@
+//! Lifts the gates of pods.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{Bridge, GATED};
+use crate::api::{MANAGER, PARALLEL, path};
+use crate::manifests::{ObjectId, keys};
+use crate::model::{CHOSEN_NODE, Decision, PodFacts, REASON, Snapshot};
+use crate::{ApiError, Kubernetes};
+
+/// The time for which pods are collected, so that those of one rollout are placed together.
+const BATCH: Duration = Duration::from_millis(25);
+/// The time for which a pod waits for one that it must be near.
+const PARTNER_PATIENCE: Duration = Duration::from_secs(3);
+/// The time for which the scheduler may refuse the chosen node. Room may be about to become free.
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
+/// The time for which the pods of a controller get no node after such a refusal.
+const HANDS_OFF: Duration = Duration::from_secs(300);
+
+/// The times that the leader remembers between its rounds.
+#[derive(Default)]
+struct Timers {
+    /// The first time at which a gated pod lacked its partner, by UID.
+    waiting: HashMap<String, Instant>,
+    /// The first time at which the scheduler refused a pod's node, by UID.
+    refused: HashMap<String, Instant>,
+    /// The last time at which a pod was replaced for that, by the UID of its controller.
+    hands_off: HashMap<String, Instant>,
+}
+
+impl Bridge {
+    /// Places pods for ever, while this instance leads.
+    pub(super) async fn place(&self) {
+        let (mut timers, mut failures) = (Timers::default(), 0);
+        loop {
+            let _ = tokio::time::timeout(Duration::from_secs(1), self.cache.gated.notified()).await;
+            tokio::time::sleep(BATCH * (1 << failures.min(6))).await;
+            if let Some(snapshot) = self.cache.snapshot().filter(|_| self.election.leads()) {
+                let replaced = self.replace_refused(&snapshot, &mut timers).await;
+                let result = self.round(snapshot, &mut timers).await.and(replaced);
+                failures = result.map_or_else(|error| self.report(&error, failures), |()| 0);
+            }
+        }
+    }
+
+    async fn round(&self, snapshot: Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
+        let gated: Vec<_> = snapshot.pods.iter().filter(|pod| pod.is_gated).cloned().collect();
+        if gated.is_empty() {
+            return Ok(());
+        }
+        let start = Instant::now();
+        let mut decisions = tokio::task::spawn_blocking(move || snapshot.decide()).await.unwrap_or_else(|_| {
+            let reason = "left to Kubernetes, because the engine has failed";
+            gated.into_iter().map(|pod| Decision { pod, node: None, reason: reason.into(), may_wait: false }).collect()
+        });
+        self.metrics.rounds.observe(start.elapsed().as_secs_f64());
+        let since = |pod: &PodFacts| (pod.uid.clone(), timers.waiting.get(&pod.uid).copied().unwrap_or(start));
+        timers.waiting =
+            decisions.iter().filter(|decision| decision.may_wait).map(|decision| since(&decision.pod)).collect();
+        decisions.retain(|decision| {
+            timers.waiting.get(&decision.pod.uid).is_none_or(|since| since.elapsed() > PARTNER_PATIENCE)
+        });
+        for decision in &mut decisions {
+            if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.hands_off.contains_key(uid)) {
+                (decision.node, decision.reason) =
+                    (None, "left to Kubernetes, which has refused an earlier choice".into());
+            }
+        }
+        // A pod that an admission rule keeps from being updated must not hold up the others.
+        let results: Vec<_> =
+            stream::iter(decisions).map(|decision| self.carry_out(decision)).buffer_unordered(PARALLEL).collect().await;
+        let has_progress = results.iter().any(Result::is_ok);
+        results.into_iter().find_map(Result::err).map_or(Ok(()), |error| {
+            if !has_progress {
+                return Err(error);
+            }
+            self.report(&error, 0);
+            Ok(())
+        })
+    }
+
+    async fn carry_out(&self, Decision { pod, node, reason, .. }: Decision) -> Result<(), ApiError> {
+        if !self.election.leads() {
+            return Ok(());
+        }
+        let (target, reason) = ((&pod.id, pod.uid.as_str()), reason.chars().take(500).collect::<String>());
+        let node = match node {
+            None => hand_over(&self.api, target, &reason).await.map(|()| None)?,
+            Some(node) => {
+                let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
+                match lift_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
+                    Err(error) if is_refusal(&error) => {
+                        hand_over(&self.api, target, "left to Kubernetes, which does not take the affinity").await?;
+                        None
+                    }
+                    result => result.map(|()| Some(node))?,
+                }
+            }
+        };
+        if node.is_some() { &self.metrics.placed } else { &self.metrics.handed_over }.inc();
+        self.cache.assume(&pod.uid, node);
+        Ok(())
+    }
+
+    /// Deletes pods that the scheduler does not bind to their node. Their affinity can never be widened again.
+    async fn replace_refused(&self, snapshot: &Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
+        let now = Instant::now();
+        let is_emptying =
+            |node: &str| snapshot.pods.iter().any(|pod| pod.is_terminating && pod.node.as_deref() == Some(node));
+        let is_refused = |pod: &&Arc<PodFacts>| {
+            pod.is_unschedulable && pod.node.is_none() && pod.chosen.is_some() && pod.is_replaceable()
+        };
+        let refused: Vec<_> = snapshot.pods.iter().filter(is_refused).collect();
+        timers.refused =
+            refused.iter().map(|pod| (pod.uid.clone(), timers.refused.get(&pod.uid).copied().unwrap_or(now))).collect();
+        timers.hands_off.retain(|_, since| since.elapsed() < HANDS_OFF);
+        for pod in refused {
+            let patience = if pod.place().is_some_and(is_emptying) { 6 * REFUSAL_PATIENCE } else { REFUSAL_PATIENCE };
+            if timers.refused[&pod.uid].elapsed() > patience {
+                tracing::info!("replacing {}, whose node the scheduler refuses", pod.id);
+                timers.hands_off.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
+                self.api.delete(&pod.id, &pod.uid).await?;
+                self.metrics.replaced.inc();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the node affinity that leads a pod to a node. For a pod that nobody would replace, it is only a preference.
+fn narrowed(pod: &PodFacts, node: &str) -> Value {
+    let own = json!(pod.node_affinity.clone().unwrap_or_default());
+    let fields = json!([{ "key": "metadata.name", "operator": "In", "values": [node] }]);
+    if !pod.is_replaceable() {
+        let mut wishes = own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
+        wishes.push(json!({ "weight": 100, "preference": { "matchFields": fields } }));
+        return json!({ "preferredDuringSchedulingIgnoredDuringExecution": wishes });
+    }
+    let mut term = own["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"][0].clone();
+    term["matchFields"] = fields;
+    json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } })
+}
+
+/// True if a policy of the cluster or a limit of the pod forbids a change.
+fn is_refusal(error: &ApiError) -> bool {
+    error.is(400) || error.is(403) || error.is(422)
+}
+
+/// Lifts the gate of a pod without choosing a node. The reason is left out if the pod has no room for another annotation.
+async fn hand_over(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
+    match lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
+        Err(error) if is_refusal(&error) => lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
+        result => result,
+    }
+}
+
+async fn lift_gate(
+    api: &Kubernetes,
+    (id, uid): (&ObjectId, &str),
+    annotations: Value,
+    affinity: Option<Value>,
+) -> Result<(), ApiError> {
+    let mut spec = json!({ "schedulingGates": [{ "name": keys::PLACEMENT, "$patch": "delete" }] });
+    if let Some(affinity) = affinity {
+        spec["affinity"] = json!({ "nodeAffinity": affinity });
+    }
+    let patch =
+        json!({ "metadata": { "uid": uid, "labels": { GATED: null }, "annotations": annotations }, "spec": spec });
+    let path = format!("{}?fieldManager={MANAGER}-bridge", path(id)?);
+    match api.send(Method::PATCH, &path, Some(("application/strategic-merge-patch+json", &patch))).await {
+        Err(error) if !error.is(404) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Lifts the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
+pub(crate) async fn free_gated_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
+    let mut pods = api.list("Pod", "", GATED).await?;
+    if !pods.is_empty() && age > 0 {
+        let now = api.now().await?;
+        pods.retain(|pod| {
+            pod.text("/metadata/creationTimestamp").parse().is_ok_and(|at: jiff::Timestamp| now - at.as_second() >= age)
+        });
+    }
+    let lifts = pods.iter().map(async |pod| {
+        hand_over(api, (&pod.id(), pod.text("/metadata/uid")), "left to Kubernetes, because the bridge was away").await
+    });
+    let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
+    results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))
+}

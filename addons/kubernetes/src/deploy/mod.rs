@@ -1,0 +1,308 @@
+//! Plans and applies the objects of a spec.
+//!
+//! Before anything is written, the server tries out every object. Only what has the label of this declaration, was applied by
+//! Icefield and is owned by no controller is ever pruned, and nothing that holds data.
+
+mod compare;
+mod prune;
+mod secrets;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use icefield_platforms::{Difference, Refused};
+use icefield_spec::{Name, ResolvedSpec, Strategy};
+
+use crate::api::PARALLEL;
+use crate::manifests::rollout::{Phase, Policy, Record, revision_of};
+use crate::manifests::{Manifests, Object, ObjectId, Options, compile, keys};
+use crate::{ApiError, Kubernetes};
+
+/// The reason why a spec cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum DeployError {
+    /// It cannot be compiled.
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    /// A request has failed.
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    /// The server does not take an object.
+    #[error("{0}: {1}")]
+    Object(ObjectId, ApiError),
+    /// An object of this name belongs to somebody else.
+    #[error("{0} exists, and is not part of this declaration")]
+    Foreign(ObjectId),
+    /// Somebody else's Deployment has the name of that for pods on trial.
+    #[error("{0} exists, and its name is needed for the replicas on trial")]
+    Taken(ObjectId),
+    /// A strict mesh would shut out pods that run already.
+    #[error("{0} runs without Istio's proxy, and would be shut out until its rollout is done")]
+    Unmeshed(ObjectId),
+    /// Secrets neither exist nor have a value, as (namespace, name).
+    #[error("secrets are missing")]
+    Secrets(Vec<(String, Name)>),
+    /// The cluster lacks a kind that the mesh needs.
+    #[error("the cluster does not know {0}; is Istio installed, with the Gateway API?")]
+    Missing(String),
+    /// A workload is too large for the annotation with its rollout.
+    #[error("{0} is too large; move long variables and arguments into files")]
+    TooLarge(ObjectId),
+}
+
+/// The change of one object.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    /// It is made.
+    Create,
+    /// These fields get other values.
+    Update(Vec<String>),
+    /// It is deleted.
+    Delete,
+    /// It is deleted once the workload that replaces it is healthy.
+    DeleteLater,
+}
+
+/// The changes that lead to a spec.
+#[derive(Debug)]
+pub struct Plan {
+    /// The objects that change.
+    pub changes: BTreeMap<ObjectId, Action>,
+    /// The settings that behave differently.
+    pub differences: Vec<Difference>,
+    /// The revision of each workload.
+    pub revisions: BTreeMap<ObjectId, String>,
+    /// The namespaces of the declaration.
+    pub namespaces: Vec<String>,
+    /// The objects to apply. Each wave needs those before it.
+    waves: BTreeMap<usize, Vec<Object>>,
+    policies: BTreeMap<ObjectId, Policy>,
+    /// The objects to delete, with their UIDs.
+    pruned: Vec<(ObjectId, String)>,
+    /// The same for those that are deleted last.
+    replaced: Vec<(ObjectId, String)>,
+}
+
+/// The input of a plan besides the spec.
+#[derive(Debug)]
+pub struct Request {
+    /// The options of the compilation.
+    pub options: Options,
+    /// The values of those secrets that are to be set.
+    pub secrets: BTreeMap<Name, Vec<u8>>,
+    /// True if objects of others become part of the declaration.
+    pub take_over: bool,
+}
+
+/// Compares a spec with the cluster. Changes nothing.
+pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -> Result<Plan, DeployError> {
+    let secrets = secrets::prepare(api, &compile(spec, &request.options)?.secrets, &spec.cluster, &mut request).await?;
+    let Manifests { objects, rollouts: policies, mut differences, .. } = compile(spec, &request.options)?;
+    let (kinds, now) = (api.kinds().await?, api.now().await?);
+    let mut objects: Vec<Object> = objects.into_values().flatten().chain(secrets).collect();
+    for object in objects.extract_if(.., |object| !kinds.contains(object.text("/kind"))) {
+        // Without a route there is no way in, but without a policy there would be no protection.
+        if object.text("/apiVersion").contains("istio.io") || object.text("/spec/gatewayClassName") == "istio-waypoint"
+        {
+            return Err(DeployError::Missing(object.id().kind));
+        }
+        let effect =
+            format!("its {} is LEFT OUT, because the cluster lacks {}", object.id().kind, object.text("/apiVersion"));
+        differences.push(Difference {
+            subject: object.label(keys::SERVICE).unwrap_or_default().into(),
+            setting: "gateway()",
+            effect,
+        });
+    }
+    let namespaces = objects.iter().map(Object::id).filter(|id| id.kind == "Namespace").map(|id| id.name).collect();
+    let declared: Vec<ObjectId> = objects.iter().map(Object::id).collect();
+    let is_workload = |object: &&Object| policies.contains_key(&object.id());
+    let revisions =
+        objects.iter().filter(is_workload).map(|object| (object.id(), revision_of(object).into())).collect();
+    let mut plan = Plan {
+        changes: BTreeMap::new(),
+        differences,
+        revisions,
+        namespaces,
+        waves: BTreeMap::new(),
+        policies,
+        pruned: Vec::new(),
+        replaced: Vec::new(),
+    };
+
+    let comparisons = objects.into_iter().map(|object| {
+        let (policies, request) = (&plan.policies, &request);
+        async move { compare(api, &object, policies, request, now).await.map(|compared| (object, compared)) }
+    });
+    let compared: Vec<_> = stream::iter(comparisons).buffered(PARALLEL).try_collect().await?;
+    if let Some((object, _)) =
+        compared.iter().find(|(_, own)| own.joins_mesh && spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive))
+    {
+        return Err(DeployError::Unmeshed(object.id()));
+    }
+    let (depths, mut needed) = (depths(&plan.policies), BTreeSet::new());
+    for (object, Comparison { action, record, .. }) in compared {
+        needed.extend(record.iter().flat_map(Record::workloads).flat_map(prune::referred_to));
+        let (id, Some(action)) = (object.id(), action) else { continue };
+        let wave = match id.kind.as_str() {
+            "Namespace" => 0,
+            "CronJob" | "HorizontalPodAutoscaler" => usize::MAX,
+            _ => depths.get(&id).map_or(1, |depth| 2 + depth),
+        };
+        plan.waves.entry(wave).or_default().push(object);
+        plan.changes.insert(id, action);
+    }
+    needed.extend(declared);
+    let selector = format!("{}={},{}={}", keys::DECLARATION, request.options.namespace, keys::CLUSTER, spec.cluster);
+    plan.find_pruned(api, &kinds, &selector, needed).await?;
+    Ok(plan)
+}
+
+/// The result of comparing one object with the cluster.
+#[derive(Default)]
+struct Comparison {
+    action: Option<Action>,
+    /// The rollout of a workload.
+    record: Option<Record>,
+    /// True if its pods get a proxy that the running ones lack.
+    joins_mesh: bool,
+}
+
+async fn compare(
+    api: &Kubernetes,
+    object: &Object,
+    policies: &BTreeMap<ObjectId, Policy>,
+    request: &Request,
+    now: i64,
+) -> Result<Comparison, DeployError> {
+    let id = object.id();
+    let live = match api.get(&id).await {
+        // Somebody who may work only within a namespace cannot make it anyway.
+        Err(error) if error.is(403) && id.kind == "Namespace" => return Ok(Comparison::default()),
+        live => live.map_err(|error| DeployError::Object(id.clone(), error))?,
+    };
+    match &live {
+        Some(_) if id.kind == "Namespace" => return Ok(Comparison::default()),
+        Some(live)
+            if [keys::DECLARATION, keys::CLUSTER].iter().any(|key| live.label(key) != object.label(key))
+                && !request.take_over =>
+        {
+            return Err(DeployError::Foreign(id));
+        }
+        _ => {}
+    }
+    let (policy, before) = (policies.get(&id), live.as_ref().and_then(Record::of));
+    if policy.is_some_and(|policy| policy.update.kind != Strategy::Rolling) {
+        let next = ObjectId { name: format!("{}-{}", id.name, keys::NEXT), ..id.clone() };
+        if api.get(&next).await?.is_some_and(|next| next.label(keys::TRACK) != Some(keys::NEXT)) {
+            return Err(DeployError::Taken(next));
+        }
+    }
+    let record = policy.map(|policy| Record::start(object.clone(), policy.clone(), live.as_ref(), now));
+    let mut tried = match &record {
+        Some(record) if before.as_ref().is_some_and(|before| revision_of(&before.target) == revision_of(object)) => {
+            record.main(live.as_ref())
+        }
+        // It is the new template that must be valid, even if the old one stays for now.
+        Some(record) => Record { phase: Phase::Rolling, ..record.clone() }.main(live.as_ref()),
+        None => with_pin(object, live.as_ref(), policies),
+    };
+    if tried.annotation(keys::ROLLOUT).is_some_and(|record| record.len() > Record::MAX_LEN) {
+        return Err(DeployError::TooLarge(id));
+    }
+    tried.forget_version();
+    let result = match api.dry_run(&tried).await {
+        // Its namespace does not exist yet. Every cluster has this one, in which at least its form can be checked.
+        Err(error) if error.is(404) => {
+            tried.set(&["metadata", "namespace"], "default");
+            tried.set(&["metadata", "name"], format!("{}-0", id.name));
+            api.dry_run(&tried).await.or_else(|error| if error.is(403) { Ok(tried) } else { Err(error) })
+        }
+        result => result,
+    };
+    let result = result.map_err(|error| DeployError::Object(id, error))?;
+    let has_proxy =
+        |own: &Object| keys::MESH.iter().any(|key| own.0["spec"]["template"]["metadata"]["labels"][key].is_string());
+    let joins_mesh = has_proxy(object) && live.as_ref().is_some_and(|live| !has_proxy(live));
+    let action = match live {
+        None => Some(Action::Create),
+        Some(live) => {
+            let mut fields = compare::changed_fields(&live, &result);
+            let declared = |record: &Record| (record.target.clone(), record.policy.clone());
+            if fields.is_empty() && record.as_ref().map(declared) != before.as_ref().map(declared) {
+                fields.push("rollout".into());
+            }
+            (!fields.is_empty()).then_some(Action::Update(fields))
+        }
+    };
+    Ok(Comparison { action, record, joins_mesh })
+}
+
+/// Returns an object that keeps the revision which a Service selects. Applying a selector replaces all of it.
+fn with_pin(object: &Object, live: Option<&Object>, policies: &BTreeMap<ObjectId, Policy>) -> Object {
+    let has_deployment = policies.contains_key(&ObjectId { kind: "Deployment".into(), ..object.id() });
+    let mut object = object.clone();
+    if let Some(live) = live.filter(|live| live.text("/kind") == "Service" && has_deployment) {
+        object.set(&["metadata", "resourceVersion"], live.text("/metadata/resourceVersion"));
+        if let Some(pin) = live.0["spec"]["selector"][keys::REVISION].as_str() {
+            object.set(&["spec", "selector", keys::REVISION], pin);
+        }
+    }
+    object
+}
+
+/// Returns the length of the longest chain of dependencies below each workload. Validation has excluded circles.
+fn depths(policies: &BTreeMap<ObjectId, Policy>) -> BTreeMap<ObjectId, usize> {
+    let key = |id: &ObjectId, policy: &Policy| (id.namespace.clone(), policy.service.name().to_owned());
+    let mut depths: BTreeMap<(String, String), usize> = BTreeMap::new();
+    for _ in 0..policies.len() {
+        let mut has_grown = false;
+        for (id, policy) in policies {
+            let depth =
+                policy.after.iter().map(|after| depths.get(after).map_or(1, |depth| depth + 1)).max().unwrap_or(0);
+            has_grown |= depths.insert(key(id, policy), depth) != Some(depth);
+        }
+        if !has_grown {
+            break;
+        }
+    }
+    policies.iter().map(|(id, policy)| (id.clone(), depths[&key(id, policy)])).collect()
+}
+
+impl Plan {
+    /// Writes the objects, and then deletes those that are no longer declared. Starts the rollouts, and waits for none.
+    pub async fn apply(&self, api: &Kubernetes) -> Result<(), DeployError> {
+        let now = api.now().await?;
+        for wave in self.waves.values() {
+            let writes = wave.iter().map(|object| async move {
+                self.write(api, object, now).await.map_err(|error| DeployError::Object(object.id(), error))
+            });
+            stream::iter(writes).buffer_unordered(PARALLEL).try_collect::<()>().await?;
+        }
+        prune::delete(api, &self.pruned).await
+    }
+
+    /// Deletes the workloads that others of another kind have replaced. To be called once all rollouts are done.
+    pub async fn finish(&self, api: &Kubernetes) -> Result<(), DeployError> {
+        prune::delete(api, &self.replaced).await
+    }
+
+    async fn write(&self, api: &Kubernetes, object: &Object, now: i64) -> Result<(), ApiError> {
+        const ATTEMPTS: usize = 20;
+        let (id, mut attempt) = (object.id(), 0);
+        let policy = self.policies.get(&id);
+        loop {
+            let live = if policy.is_some() || id.kind == "Service" { api.get(&id).await? } else { None };
+            let wanted = match policy {
+                Some(policy) => Record::start(object.clone(), policy.clone(), live.as_ref(), now).main(live.as_ref()),
+                None => with_pin(object, live.as_ref(), &self.policies),
+            };
+            match api.apply(&wanted).await {
+                // A controller has changed it since it was read.
+                Err(error) if error.is(409) && attempt < ATTEMPTS => attempt += 1,
+                result => return result.map(drop),
+            }
+        }
+    }
+}

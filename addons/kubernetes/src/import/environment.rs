@@ -1,0 +1,231 @@
+//! Variables, and the names of other services in them.
+
+use std::collections::BTreeMap;
+
+use icefield_import::starlark::{SourceList, enclose, quote};
+use icefield_import::yaml::Yaml;
+
+use super::network::main_container;
+use super::workload::WorkloadReader;
+use super::{Imported, Project};
+
+/// The longest value after its references are replaced. Linux passes no longer one to a program.
+const LONGEST_VALUE: usize = 128 << 10;
+
+/// The text that `$(NAME)` stands for; `None` for a secret.
+pub(super) type KnownVariables = BTreeMap<String, Option<String>>;
+
+/// Keeps Icefield from seeing references in a text.
+pub(super) fn literal(text: &str) -> String {
+    text.replace('$', "$$")
+}
+
+fn is_variable(name: &str) -> bool {
+    let is_allowed = |own: char| own.is_ascii_alphanumeric() || own == '_';
+    name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.chars().all(is_allowed)
+        && !name.starts_with("ICEFIELD_")
+}
+
+impl Project<'_> {
+    /// Splits a text into the host names of Services, each with its workload, and what is between them.
+    ///
+    /// A bare name may be any word, so it counts only in a URL, before a port, or in a variable whose name says so.
+    pub(super) fn hosts<'t>(
+        &self,
+        text: &'t str,
+        namespace: &str,
+        variable: &str,
+    ) -> Vec<(&'t str, Option<&Imported<'_>>)> {
+        let is_host =
+            ["HOST", "ADDR", "SERVER", "ENDPOINT", "SEEDS"].iter().any(|word| variable.to_uppercase().contains(word));
+        let is_part = |own: char| own.is_ascii_alphanumeric() || "-._".contains(own);
+        let (mut pieces, mut start) = (Vec::new(), 0);
+        while let Some(first) = text[start..].chars().next() {
+            let end =
+                text[start..].find(|own| is_part(own) != is_part(first)).map_or(text.len(), |length| start + length);
+            let (before, word, after) = (&text[..start], &text[start..end], &text[end..]);
+            let has_port =
+                after.strip_prefix(':').is_some_and(|rest| rest.starts_with(|own: char| own.is_ascii_digit()));
+            let is_in_url =
+                before.ends_with('@') || before.ends_with("//") && (has_port || !after.starts_with([':', '@']));
+            let short = word.trim_end_matches('.').trim_end_matches(".cluster.local").trim_end_matches(".svc");
+            let service = match short.split_once('.') {
+                Some((name, namespace)) => Some((namespace, name)),
+                None => (has_port || is_in_url || is_host && !after.starts_with(':')).then_some((namespace, short)),
+            };
+            pieces.push((word, service.and_then(|key| self.services.get(&key)).map(|index| &self.workloads[*index])));
+            start = end;
+        }
+        pieces
+    }
+
+    /// True if some workload names this one.
+    pub(super) fn is_called(&self, workload: &Imported<'_>) -> bool {
+        self.called.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
+    }
+
+    /// Finds the workloads that variables, arguments and ConfigMaps name.
+    pub(super) fn find_called(&mut self) {
+        let maps = self
+            .all("ConfigMap")
+            .flat_map(|map| map.yaml.at("data").as_map().iter().map(move |(key, value)| (map, key.as_str(), value)));
+        let containers = self.workloads.iter().flat_map(|own| {
+            let container = main_container(own.template);
+            let variables =
+                container.at("env").as_list().iter().map(|entry| (entry.at("name").as_text(), entry.at("value")));
+            let words =
+                ["command", "args"].into_iter().flat_map(|field| container.at(field).as_list()).map(|word| ("", word));
+            variables.chain(words).map(|(key, value)| (own.manifest, key, value))
+        });
+        let named =
+            maps.chain(containers).flat_map(|(owner, key, value)| self.hosts(value.as_text(), &owner.namespace, key));
+        self.called =
+            named.filter_map(|(_, own)| own.map(|own| (own.manifest.namespace.clone(), own.name.clone()))).collect();
+    }
+}
+
+impl WorkloadReader<'_, '_> {
+    /// True if Icefield may set a variable of this name for a port, a volume or a file.
+    fn is_given(&self, variable: &str) -> bool {
+        let is_for =
+            |prefix: &str, name: &str| variable == format!("{prefix}_{}", name.replace('-', "_").to_uppercase());
+        let mut mounts = self.container.at("volumeMounts").as_list().iter();
+        self.workload.exposure.ports.iter().any(|port| is_for("PORT", &port.name))
+            || mounts.any(|own| {
+                is_for("VOLUME", own.at("name").as_text())
+                    || variable == icefield_spec::file_variable(own.at("mountPath").as_text())
+            })
+    }
+
+    /// Converts a text without references. The names of Services become `${NAME_HOST}`.
+    fn with_hosts(&mut self, text: &str, variable: &str) -> String {
+        let mut result = String::new();
+        for (piece, workload) in self.project.hosts(text, self.namespace(), variable) {
+            let Some(workload) = workload else {
+                if piece.contains(".svc") {
+                    self.note(format!("nothing answers for the name {piece}"));
+                }
+                result += &literal(piece);
+                continue;
+            };
+            let name = self.project.reference(workload, self.namespace());
+            let host = format!("{}_HOST", name.replace(['-', '/'], "_").to_uppercase());
+            // A variable of this name that the workload declares hides the given one, except in its own value.
+            let is_hidden = host != variable
+                && self.container.at("env").as_list().iter().any(|own| own.at("name").as_text() == host);
+            result += &if is_hidden { workload.name.clone() } else { format!("${{{host}}}") };
+            self.uses.push(name);
+        }
+        result
+    }
+
+    /// Converts a value or an argument, in which `$(NAME)` refers to an earlier variable.
+    pub(super) fn value(&mut self, text: &str, variable: &str, known: &KnownVariables, is_argument: bool) -> String {
+        let (mut result, mut rest) = (String::new(), text);
+        while let Some((before, after)) = rest.split_once('$').filter(|_| result.len() < LONGEST_VALUE) {
+            result += &self.with_hosts(before, variable);
+            let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
+            let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {
+                Some((name, None, after)) if is_argument => {
+                    self.note(format!("an argument cannot contain the secret in {name}; ONLY A SHELL replaces it now"));
+                    (format!("$${{{name}}}"), after)
+                }
+                Some((name, _, after)) if is_argument => (format!("${{{name}}}"), after),
+                Some((_, Some(value), after)) => (value.clone(), after),
+                Some((name, None, after)) => {
+                    self.note(format!("{variable} cannot contain the secret in {name}; make all of it a secret"));
+                    (format!("$$({name})"), after)
+                }
+                None => ("$$".into(), after.strip_prefix('$').unwrap_or(after)),
+            };
+            result += &replacement;
+            rest = after;
+        }
+        result + &self.with_hosts(rest, variable)
+    }
+
+    /// Adds the argument `env`. A ConfigMap that is used as a whole becomes a constant, which services share.
+    pub(super) fn environment(&mut self, rest: &mut SourceList) -> KnownVariables {
+        let (mut known, mut parts, mut own) = (KnownVariables::new(), Vec::new(), Vec::new());
+        let namespace = self.namespace();
+        for source in self.container.at("envFrom").as_list() {
+            let (prefix, is_secret) = (source.at("prefix").as_text(), source.get("secretRef").is_some());
+            let (kind, field) =
+                if is_secret { ("Secret", "secretRef.name") } else { ("ConfigMap", "configMapRef.name") };
+            let name = source.at(field).as_text();
+            let Some(object) = self.project.find(kind, namespace, name) else {
+                self.note(format!(
+                    "the variables of the {kind} {name} are left out, because it is not among the objects"
+                ));
+                continue;
+            };
+            let mut entries = SourceList::default();
+            for (key, value) in ["data", "stringData"].into_iter().flat_map(|field| object.at(field).as_map()) {
+                let variable = format!("{prefix}{key}");
+                if is_variable(&variable) && !self.is_given(&variable) {
+                    let text = (!is_secret).then(|| self.with_hosts(value.as_text(), &variable));
+                    entries.entry(
+                        &variable,
+                        text.as_deref()
+                            .map_or_else(|| self.project.secret(self.shared, Some(namespace), name, key), quote),
+                    );
+                    known.insert(variable, text);
+                }
+            }
+            let source = enclose("{", &entries.0, "}");
+            parts.push(self.shared.constant(format!("{namespace} {name} {source}"), name, || source));
+        }
+        for entry in self.container.at("env").as_list() {
+            let name = entry.at("name").as_text();
+            let converted =
+                if is_variable(name) && !self.is_given(name) { self.variable(name, entry, &known) } else { None };
+            let Some((source, text)) = converted else {
+                // Icefield sets its own variables anyway.
+                if !name.starts_with("ICEFIELD_") {
+                    self.note(format!("the variable {name} is left out"));
+                }
+                continue;
+            };
+            own.retain(|(earlier, _)| *earlier != name);
+            // Icefield gives it this variable anyway.
+            if text != Some(format!("${{{name}}}")) {
+                own.push((name, source));
+            }
+            known.insert(name.to_owned(), text);
+        }
+        let entries: Vec<String> = own.iter().map(|(name, source)| format!("{}: {source}", quote(name))).collect();
+        parts.extend((!entries.is_empty()).then(|| enclose("{", &entries, "}")));
+        if !parts.is_empty() {
+            rest.set("env", parts.join(" | "));
+        }
+        known
+    }
+
+    /// Returns the source of a variable's value, and its text unless it is a secret.
+    fn variable(&mut self, name: &str, entry: &Yaml, known: &KnownVariables) -> Option<(String, Option<String>)> {
+        let from = entry.at("valueFrom");
+        let named = |field: &str| from.get(field).map(|own| (own.at("name").as_text(), own.at("key").as_text()));
+        if let Some((secret, key)) = named("secretKeyRef") {
+            return Some((self.project.secret(self.shared, Some(self.namespace()), secret, key), None));
+        }
+        let text = match (named("configMapKeyRef"), from.at("fieldRef.fieldPath").as_text()) {
+            (Some((map, key)), _) => self.with_hosts(
+                self.project.find("ConfigMap", self.namespace(), map)?.at("data").get(key)?.as_text(),
+                name,
+            ),
+            (_, "metadata.name") => "${ICEFIELD_SERVICE}-${ICEFIELD_INDEX}".into(),
+            (_, "metadata.namespace") => literal(self.namespace()),
+            (_, "spec.nodeName") => "${ICEFIELD_NODE}".into(),
+            (_, "status.podIP" | "status.hostIP") => {
+                self.note(format!(
+                    "{name} is the address to listen on, which others cannot connect to unless network = \"host\""
+                ));
+                "${ICEFIELD_ADDRESS}".into()
+            }
+            _ if from.as_map().is_empty() => self.value(entry.at("value").as_text(), name, known, false),
+            _ => return None,
+        };
+        Some((quote(&text), Some(text)))
+    }
+}

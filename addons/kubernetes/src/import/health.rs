@@ -1,0 +1,131 @@
+//! Probes, and the settings for updates.
+
+use icefield_import::starlark::{SourceList, enclose, quote};
+use icefield_import::yaml::Yaml;
+
+use super::environment::literal;
+use super::number;
+use super::workload::{WorkloadReader, is_empty, time};
+
+impl WorkloadReader<'_, '_> {
+    pub(super) fn health(&mut self, rest: &mut SourceList) {
+        let probes = ["readinessProbe", "livenessProbe", "startupProbe"].map(|name| self.container.at(name));
+        let Some(probe) = probes.into_iter().find(|probe| !is_empty(probe)) else { return };
+        let port = |path: &str| {
+            let wanted = probe.at(path).as_text();
+            let mut ports = self.workload.exposure.ports.iter();
+            let found = ports.clone().find(|own| own.inner.to_string() == wanted);
+            found
+                .or_else(|| {
+                    ports.find(|own| number(probe.at(path)).is_none() && own.aliases.iter().any(|own| own == wanted))
+                })
+                .map(|own| quote(&own.name))
+        };
+        let command: Vec<String> =
+            probe.at("exec.command").as_list().iter().map(|word| quote(&literal(word.as_text()))).collect();
+        let (function, arguments) = if let Some(port) = port("httpGet.port") {
+            let path = format!("/{}", probe.at("httpGet.path").as_text().trim_start_matches('/'));
+            ("http(", vec![quote(&path), format!("port = {port}")])
+        } else if let Some(port) = port("grpc.port") {
+            ("grpc(", vec![port])
+        } else if let Some(port) = port("tcpSocket.port") {
+            ("tcp(", vec![port])
+        } else if command.is_empty() {
+            return self.note("its probe is left out, because it is for a port that it does not declare");
+        } else {
+            ("command(", vec![enclose("[", &command, "]")])
+        };
+        let (mut arguments, mut headers) = (SourceList(arguments), SourceList::default());
+        for header in probe.at("httpGet.httpHeaders").as_list() {
+            headers.entry(header.at("name").as_text(), quote(header.at("value").as_text()));
+        }
+        arguments.group("headers", "{", &headers.0, "}");
+        if probe.at("httpGet.scheme").as_text() == "HTTPS" {
+            arguments.set("tls", "\"unverified\"");
+        }
+        let field = |probe: &Yaml, name: &str, usual: u32| {
+            number(probe.at(name)).filter(|value| *value > 0).unwrap_or(usual).min(3600)
+        };
+        arguments.set("every", time(field(probe, "periodSeconds", 10)));
+        Some(field(probe, "timeoutSeconds", 1))
+            .filter(|seconds| *seconds > 1)
+            .into_iter()
+            .for_each(|seconds| arguments.set("timeout", time(seconds)));
+        Some(field(probe, "failureThreshold", 3))
+            .filter(|count| *count != 3)
+            .into_iter()
+            .for_each(|count| arguments.set("threshold", count.min(100)));
+        let patience = |probe: &Yaml| {
+            field(probe, "initialDelaySeconds", 0)
+                + field(probe, "periodSeconds", 10) * field(probe, "failureThreshold", 3)
+        };
+        let grace =
+            probes.into_iter().filter(|probe| !is_empty(probe)).map(patience).max().filter(|seconds| *seconds > 30);
+        grace.into_iter().for_each(|seconds| arguments.set("grace", time(seconds.min(3600))));
+        rest.set("health", enclose(function, &arguments.0, ")"));
+        if is_empty(probes[1]) {
+            self.note("it had no liveness probe, and is now restarted when its check fails");
+        } else if ["httpGet.path", "tcpSocket.port"]
+            .iter()
+            .any(|path| probes[1].at(path).as_text() != probe.at(path).as_text())
+        {
+            self.note("its liveness probe is left out; it is now restarted when it is not ready");
+        }
+    }
+
+    /// Returns the time for which the hook `preStop` sleeps.
+    pub(super) fn drain_seconds(&self) -> Option<u32> {
+        let stop = self.container.at("lifecycle.preStop");
+        let command = stop.at("exec.command").as_list().iter().map(Yaml::as_text).collect::<Vec<_>>().join(" ");
+        let slept = command
+            .rsplit_once("sleep ")
+            .filter(|(before, _)| !before.contains([';', '&']))
+            .and_then(|(_, seconds)| seconds.parse().ok());
+        number(stop.at("sleep.seconds")).or(slept)
+    }
+
+    pub(super) fn update(&mut self, rest: &mut SourceList) {
+        let spec = self.workload.manifest.yaml.at("spec");
+        let replicas = number(spec.at("replicas")).unwrap_or(1);
+        let count = |name: &str| {
+            let text = spec.at("strategy.rollingUpdate").at(name).as_text();
+            let share = |percent: &str| {
+                percent.parse::<u32>().ok().map(|percent| percent.saturating_mul(replicas).div_ceil(100))
+            };
+            // A running cluster shows the default, which nobody has chosen.
+            text.strip_suffix('%').map_or_else(|| text.parse().ok(), share).filter(|_| text != "25%")
+        };
+        let mut arguments = SourceList::default();
+        let is_at_once = spec.at("strategy.type").as_text() == "Recreate";
+        let unavailable = if is_at_once { replicas.max(1) } else { count("maxUnavailable").unwrap_or(1) };
+        let surge = count("maxSurge").unwrap_or(0).max((unavailable == 0).into());
+        let has_volumes = rest.0.iter().any(|argument| argument.starts_with("volumes"));
+        if unavailable != 1 && !has_volumes {
+            arguments.set("max_unavailable", unavailable);
+        }
+        if surge > 0 && !has_volumes {
+            arguments.set("max_surge", surge);
+        }
+        number(spec.at("minReadySeconds"))
+            .filter(|seconds| *seconds > 1)
+            .into_iter()
+            .for_each(|seconds| arguments.set("healthy_for", time(seconds)));
+        rest.group("update", "rolling(", &arguments.0, ")");
+        match self.drain_seconds() {
+            Some(seconds) => rest.set("drain", time(seconds)),
+            None if !is_empty(self.container.at("lifecycle.preStop")) => self.note("lifecycle.preStop is left out"),
+            None => {}
+        }
+        let annotation = |name: &str| {
+            self.workload.template.at("metadata.annotations").get(&format!("prometheus.io/{name}")).map(Yaml::as_text)
+        };
+        let port =
+            self.workload.exposure.ports.iter().find(|own| Some(own.inner.to_string().as_str()) == annotation("port"));
+        if let Some(port) = port.filter(|_| annotation("scrape") == Some("true")) {
+            rest.set(
+                "metrics",
+                format!("http({}, port = {})", quote(annotation("path").unwrap_or("/metrics")), quote(&port.name)),
+            );
+        }
+    }
+}

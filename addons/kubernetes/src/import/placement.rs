@@ -1,0 +1,154 @@
+//! Selectors, affinities, spread, tolerations and priorities.
+
+use std::collections::BTreeMap;
+
+use icefield_import::starlark::{SourceList, enclose, quote};
+use icefield_import::yaml::Yaml;
+use icefield_spec::Service;
+
+use super::workload::WorkloadReader;
+use super::{Project, matches, number};
+use crate::manifests::keys::NODE_LABELS;
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+
+fn label(key: &str) -> &str {
+    NODE_LABELS.iter().find(|(_, other)| *other == key).map_or(key, |(own, _)| own)
+}
+
+fn condition(rule: &Yaml) -> Option<String> {
+    let values: Vec<String> = rule.at("values").as_list().iter().map(|value| quote(value.as_text())).collect();
+    let number = || rule.at("values").as_list().first()?.as_text().parse::<i32>().ok().map(i64::from);
+    Some(match (rule.at("operator").as_text(), &values[..]) {
+        ("In", [value]) => value.clone(),
+        ("In", _) => enclose("[", &values, "]"),
+        ("NotIn", _) => enclose("not_in([", &values, "])"),
+        ("Exists", _) => "exists()".into(),
+        ("DoesNotExist", _) => "absent()".into(),
+        ("Gt", _) => format!("at_least({})", number()? + 1),
+        ("Lt", _) => format!("at_most({})", number()? - 1),
+        _ => return None,
+    })
+}
+
+/// True if a label selector selects these labels. Of its expressions, only `In` is understood.
+fn selects(selector: &Yaml, labels: &Yaml) -> bool {
+    let (plain, rules) = (selector.at("matchLabels"), selector.at("matchExpressions").as_list());
+    let holds = |rule: &Yaml| {
+        let value = labels.get(rule.at("key").as_text()).map(Yaml::as_text);
+        rule.at("operator").as_text() == "In"
+            && rule.at("values").as_list().iter().any(|own| Some(own.as_text()) == value)
+    };
+    (matches(plain, labels) || plain.as_map().is_empty() && !rules.is_empty()) && rules.iter().all(holds)
+}
+
+impl Project<'_> {
+    /// Returns the priority of a pod. Icefield has fewer, so only the order of the classes is kept if they do not all fit.
+    pub(super) fn priority(&self, template: &Yaml) -> i64 {
+        let name = template.at("spec.priorityClassName").as_text();
+        let value = |class: &super::Manifest| class.yaml.at("value").as_text().parse::<i32>().unwrap_or(0);
+        let classes = self.all("PriorityClass");
+        let Some(own) = classes.clone().find(|class| class.name == name).map(value) else {
+            return if name.starts_with("system-") { (*Service::PRIORITIES.end()).into() } else { 0 };
+        };
+        if classes.clone().all(|class| Service::PRIORITIES.contains(&value(class))) {
+            return own.into();
+        }
+        let between = classes
+            .map(value)
+            .filter(|other| other.signum() == own.signum() && other.unsigned_abs() <= own.unsigned_abs());
+        i64::from(own.signum()) * 10 * between.count().min(99) as i64
+    }
+}
+
+impl WorkloadReader<'_, '_> {
+    pub(super) fn placement(&mut self, rest: &mut SourceList) {
+        let nodes = self.pod.at("affinity.nodeAffinity");
+        let selector = self.pod.at("nodeSelector").as_map().iter();
+        let mut require: BTreeMap<&str, String> =
+            selector.map(|(key, value)| (label(key), quote(value.as_text()))).collect();
+        let terms = nodes.at(REQUIRED).at("nodeSelectorTerms").as_list();
+        for rule in terms.first().map_or(&[][..], |term| term.at("matchExpressions").as_list()) {
+            require.extend(condition(rule).map(|condition| (label(rule.at("key").as_text()), condition)));
+        }
+        if terms.len() > 1 {
+            self.note("of the alternatives in its node affinity, only the first is carried over");
+        }
+        require.retain(|key, _| !key.ends_with("kubernetes.io/os"));
+        rest.group(
+            "require",
+            "{",
+            &require.iter().map(|(key, value)| format!("{}: {value}", quote(key))).collect::<Vec<_>>(),
+            "}",
+        );
+        let mut prefer = Vec::new();
+        for wish in nodes.at(PREFERRED).as_list() {
+            for rule in wish.at("preference.matchExpressions").as_list() {
+                let sign = if rule.at("operator").as_text() == "NotIn" { "-" } else { "" };
+                let (key, weight) =
+                    (quote(label(rule.at("key").as_text())), number(wish.at("weight")).unwrap_or(1).min(100));
+                let values = rule.at("values").as_list().iter();
+                prefer.extend(
+                    values.map(|value| format!("prefer({key}, {}, weight = {sign}{weight})", quote(value.as_text()))),
+                );
+            }
+        }
+        rest.group("prefer", "[", &prefer, "]");
+        self.neighbours(rest);
+        let keys = self.pod.at("tolerations").as_list().iter().map(|toleration| toleration.at("key").as_text());
+        // Kubernetes' own taints are on no other node.
+        let taints: Vec<String> =
+            keys.filter(|key| !key.is_empty() && !key.contains("kubernetes.io/")).map(quote).collect();
+        rest.group("tolerate", "[", &taints, "]");
+        let priority = self.project.priority(self.workload.template);
+        if priority != 0 {
+            rest.set("priority", priority);
+        }
+    }
+
+    fn neighbours(&mut self, rest: &mut SourceList) {
+        let (own, mut spread) = (self.workload.template.at("metadata.labels"), Vec::<(&str, String)>::new());
+        for rule in self.pod.at("topologySpreadConstraints").as_list() {
+            let skew = number(rule.at("maxSkew")).filter(|_| rule.at("whenUnsatisfiable").as_text() == "DoNotSchedule");
+            spread.push((
+                label(rule.at("topologyKey").as_text()),
+                skew.map(|skew| format!(", max_skew = {skew}")).unwrap_or_default(),
+            ));
+        }
+        for (field, argument) in [("podAffinity", "keep_with"), ("podAntiAffinity", "keep_from")] {
+            let (affinity, mut others) = (self.pod.at("affinity").at(field), Vec::new());
+            for term in affinity.at(REQUIRED).as_list() {
+                let (key, selector) = (label(term.at("topologyKey").as_text()), term.at("labelSelector"));
+                let all = self.project.workloads.iter().filter(|other| {
+                    other.manifest.namespace == self.namespace() && !other.manifest.kind.ends_with("Job")
+                });
+                let selected: Vec<_> =
+                    all.filter(|other| selects(selector, other.template.at("metadata.labels"))).collect();
+                if selected.is_empty() {
+                    self.note(format!("a {field} is left out, because it selects none of these workloads"));
+                }
+                for other in selected {
+                    match (std::ptr::eq(other, self.workload) && argument == "keep_from", key) {
+                        (true, _) => spread.insert(0, (key, ", max = 1".into())),
+                        (false, "node") => others.push(quote(&other.name)),
+                        (false, _) => others.push(format!("near({}, {})", quote(&other.name), quote(key))),
+                    }
+                }
+            }
+            for term in affinity.at(PREFERRED).as_list().iter().map(|wish| wish.at("podAffinityTerm")) {
+                match argument == "keep_from" && selects(term.at("labelSelector"), own) {
+                    true => spread.push((label(term.at("topologyKey").as_text()), String::new())),
+                    false => self.note(format!("a preferred {field} is left out")),
+                }
+            }
+            rest.group(argument, "[", &others, "]");
+        }
+        let first =
+            spread.iter().enumerate().filter(|(at, (key, _))| !spread[..*at].iter().any(|(earlier, _)| earlier == key));
+        let calls: Vec<String> = first.map(|(_, (key, more))| format!("spread({}{more})", quote(key))).collect();
+        if !self.is_job() && self.workload.manifest.kind != "DaemonSet" {
+            rest.group("spread", "[", &calls, "]");
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The `icefield-kubernetes` program.
+
+fn main() -> std::process::ExitCode {
+    icefield_kubernetes::main()
+}

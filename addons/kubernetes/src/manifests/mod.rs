@@ -1,0 +1,282 @@
+//! A spec as objects of Kubernetes, of the Gateway API and of Istio.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `controller.rs` | Deployments, StatefulSets, DaemonSets, Jobs and CronJobs, with their budgets and autoscalers |
+//! | `pod.rs`, `program.rs`, `storage.rs`, `probes.rs`, `scheduling.rs` | the parts of their pods |
+//! | `network.rs`, `gateway.rs`, `istio.rs` | Services and network policies, routes, and the mesh |
+//! | [`rollout`] | the steps of canary and blue/green updates and of rollbacks, which Kubernetes lacks |
+
+mod controller;
+mod gateway;
+mod istio;
+pub mod keys;
+mod network;
+mod object;
+mod pod;
+mod probes;
+mod program;
+pub mod quantity;
+pub mod rollout;
+mod scheduling;
+mod storage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use icefield_platforms::workload::{report_own_features, workloads};
+use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
+use icefield_spec::{Name, Quota, ResolvedSpec, ServiceName, Spec};
+use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ResourceQuotaSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+pub use self::object::{Object, ObjectId, yaml};
+pub use self::scheduling::PlacementHints;
+
+/// The image of a container that does nothing. Every node has it.
+pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
+
+/// A release of Kubernetes, by its minor number: 34 for 1.34.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(u16);
+
+impl Version {
+    /// The oldest release that objects are written for.
+    pub const OLDEST: Self = Self(28);
+}
+
+/// The error for a text that is not a supported [`Version`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a release of Kubernetes from 1.{oldest} on", oldest = Version::OLDEST.0)]
+pub struct InvalidVersion(String);
+
+impl FromStr for Version {
+    type Err = InvalidVersion;
+
+    /// Reads `1.34`, or a whole version such as `v1.34.3-eks-2`.
+    fn from_str(text: &str) -> Result<Self, InvalidVersion> {
+        let rest = text.trim_start_matches('v').strip_prefix("1.");
+        let minor = rest.and_then(|rest| rest.split(['.', '+']).next()?.parse().ok());
+        minor.map(Self).filter(|version| *version >= Self::OLDEST).ok_or_else(|| InvalidVersion(text.to_owned()))
+    }
+}
+
+/// The way in which Istio reaches the pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IstioMode {
+    /// Each pod has a proxy.
+    Sidecar,
+    /// Each node has a proxy for connections (ztunnel), and a namespace may have one for requests (a waypoint).
+    Ambient,
+}
+
+/// The facts about a cluster that a spec does not have.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The release of the cluster.
+    pub version: Version,
+    /// The namespace for services without one. Icefield's namespace `shop` becomes this name with `-shop`.
+    pub namespace: Name,
+    /// The mode of Istio, if the cluster has it.
+    pub istio: Option<IstioMode>,
+    /// The GatewayClass of gateways.
+    pub gateway_class: String,
+    /// The image in which the files of `exec()` run.
+    pub base_image: String,
+    /// The files of packages.
+    pub packages: PackageFiles,
+    /// The version of each Secret, by its namespace and name. A new version replaces the pods that use the Secret.
+    pub secret_versions: BTreeMap<(String, Name), u64>,
+}
+
+impl Options {
+    /// Creates the options for a cluster without Istio.
+    pub fn new(version: Version, namespace: Name) -> Self {
+        Self {
+            version,
+            namespace,
+            istio: None,
+            gateway_class: "default".into(),
+            base_image: icefield::platform::BASE_IMAGE.into(),
+            packages: PackageFiles::new(),
+            secret_versions: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the namespace of Kubernetes for one of Icefield, or for none.
+    pub fn namespace_for(&self, namespace: Option<&str>) -> String {
+        namespace.map_or_else(|| self.namespace.to_string(), |namespace| format!("{}-{namespace}", self.namespace))
+    }
+}
+
+/// The use of a Secret, which decides its type and its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SecretKind {
+    /// A variable or a file, under the key [`keys::SECRET_VALUE`].
+    Value,
+    /// The login for a registry.
+    RegistryLogin,
+    /// The certificates and the key of a gateway.
+    Certificate,
+}
+
+/// The objects of a spec.
+#[derive(Debug, Clone, Default)]
+pub struct Manifests {
+    /// The objects by the path of their file, without its ending.
+    pub objects: BTreeMap<String, Vec<Object>>,
+    /// The settings for updating the objects that run pods.
+    pub rollouts: BTreeMap<ObjectId, rollout::Policy>,
+    /// The Secrets that the objects need, by namespace and name. A spec has no values for them.
+    pub secrets: BTreeMap<(String, Name), SecretKind>,
+    /// The settings that behave differently.
+    pub differences: Vec<Difference>,
+}
+
+impl Manifests {
+    /// Returns the path and the text of each file, with a `kustomization.yaml` that lists the others.
+    pub fn files(&self) -> Vec<(String, String)> {
+        let files = self.objects.iter().map(|(path, objects)| (format!("{path}.yaml"), yaml(objects)));
+        let mut files: Vec<_> = files.collect();
+        let listed: String = files.iter().map(|(path, _)| format!("  - {path}\n")).collect();
+        let head = "apiVersion: kustomize.config.k8s.io/v1beta1\nkind: Kustomization\nresources:\n";
+        files.push(("kustomization.yaml".into(), format!("{head}{listed}")));
+        files
+    }
+}
+
+/// Compiles a spec whose packages are stored and whose closures are built.
+///
+/// # Errors
+/// A program cannot run on Kubernetes, or would be less protected than declared.
+pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Refused> {
+    let mut compiler = Compiler {
+        spec,
+        options,
+        findings: Findings::default(),
+        manifests: Manifests::default(),
+        file: String::new(),
+        emitted: BTreeSet::new(),
+    };
+    report_own_features(spec, &mut compiler.findings);
+    compiler.namespace(None, &Quota::default());
+    for (name, quota) in &spec.namespaces {
+        compiler.namespace(Some(name.as_str()), quota);
+    }
+    for workload in workloads(spec) {
+        compiler.begin(workload.name);
+        compiler.workload(&workload);
+    }
+    for (name, gateway) in spec.gateways() {
+        compiler.begin(name);
+        compiler.gateway(name, gateway);
+    }
+    Ok(Manifests { differences: compiler.findings.finish()?, ..compiler.manifests })
+}
+
+/// The state of one compilation.
+struct Compiler<'a> {
+    spec: &'a Spec,
+    options: &'a Options,
+    findings: Findings,
+    manifests: Manifests,
+    /// The file that objects go to.
+    file: String,
+    emitted: BTreeSet<ObjectId>,
+}
+
+impl Compiler<'_> {
+    /// Makes a service or job the subject of the objects and findings that follow.
+    fn begin(&mut self, name: &ServiceName) {
+        self.findings.about(name);
+        self.file = format!("{}/{}", self.namespace_of(name), name.name());
+        // Kubernetes appends up to eleven characters, and a Service must begin with a letter.
+        if name.name().len() > 52 || name.name().starts_with(|first: char| first.is_ascii_digit()) {
+            self.findings.refuse("name", "on Kubernetes it must begin with a letter, and have at most 52 characters");
+        }
+    }
+
+    fn namespace_of(&self, name: &ServiceName) -> String {
+        self.options.namespace_for(name.namespace())
+    }
+
+    /// Returns the metadata of an object, with the labels that make it part of this declaration.
+    fn meta(&self, namespace: Option<String>, name: impl Into<String>) -> ObjectMeta {
+        let labels = [(keys::DECLARATION, &self.options.namespace), (keys::CLUSTER, &self.spec.cluster)];
+        let labels = labels.map(|(key, name)| (key.to_owned(), name.to_string()));
+        ObjectMeta { name: Some(name.into()), namespace, labels: Some(labels.into()), ..Default::default() }
+    }
+
+    /// Returns the metadata of an object of a service or job, which has its name with `suffix`.
+    fn meta_of(&self, name: &ServiceName, suffix: &str) -> ObjectMeta {
+        let mut meta = self.meta(Some(self.namespace_of(name)), format!("{}{suffix}", name.name()));
+        meta.labels.get_or_insert_default().extend(keys::selector(name));
+        meta
+    }
+
+    /// Takes a name, so that no other object can have it.
+    fn claim(&mut self, id: ObjectId) {
+        if !self.emitted.insert(id.clone()) {
+            self.findings.refuse("name", format!("two objects would be {id}; choose another name"));
+        }
+    }
+
+    fn emit(&mut self, object: Object) {
+        self.claim(object.id());
+        self.manifests.objects.entry(self.file.clone()).or_default().push(object);
+    }
+
+    /// Emits an object that several services may need, unless it is there already.
+    fn emit_shared(&mut self, object: Object) {
+        if self.emitted.insert(object.id()) {
+            self.manifests.objects.entry("cluster".into()).or_default().push(object);
+        }
+    }
+
+    fn need_secret(&mut self, user: &ServiceName, secret: &Name, kind: SecretKind) {
+        let key = (self.namespace_of(user), secret.clone());
+        if *self.manifests.secrets.entry(key).or_insert(kind) != kind {
+            self.findings.refuse("secret()", format!("{secret} has two kinds of use, which need two Secrets"));
+        }
+    }
+
+    fn namespace(&mut self, own: Option<&str>, quota: &Quota) {
+        // Validation has checked priorities against their limit.
+        let Quota { replicas, cpu, memory, resources, max_priority: _, team: _ } = quota;
+        let name = self.options.namespace_for(own);
+        self.findings.about(own.unwrap_or_default());
+        if name.len() > Name::MAX_LEN {
+            self.findings.refuse("namespace()", format!("{name} has more than 63 characters"));
+        }
+        self.emit_shared(Object::new(&Namespace { metadata: self.meta(None, &name), ..Default::default() }));
+        let mut hard = BTreeMap::new();
+        hard.extend(replicas.map(|replicas| ("pods".to_owned(), Quantity(replicas.to_string()))));
+        hard.extend(cpu.map(|cpu| ("requests.cpu".to_owned(), quantity::cpu(cpu))));
+        hard.extend(memory.map(|memory| ("requests.memory".to_owned(), quantity::bytes(memory))));
+        for (resource, amount) in resources {
+            hard.insert(format!("requests.{}", keys::resource(resource)), quantity::amount(*amount));
+        }
+        if !hard.is_empty() {
+            self.findings.differs("quota", "a replica beyond it is refused and tried again, whatever its priority");
+            let spec = Some(ResourceQuotaSpec { hard: Some(hard), ..Default::default() });
+            let metadata = self.meta(Some(name), "icefield");
+            self.emit_shared(Object::new(&ResourceQuota { metadata, spec, ..Default::default() }));
+        }
+    }
+}
+
+/// Returns `None` for an empty list, which then is not written.
+fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
+    (!items.is_empty()).then_some(items)
+}
+
+/// Returns a time in whole seconds, rounded up.
+fn seconds(time: icefield_spec::Millis) -> i32 {
+    i32::try_from(time.get().div_ceil(1000)).unwrap_or(i32::MAX)
+}
+
+/// Returns a count as the API's type.
+fn int(count: u32) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
+}

@@ -1,0 +1,151 @@
+//! Services, and the rules of the mesh as network policies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_platforms::workload::listening_ports;
+use icefield_spec::{Allow, Mesh, Name, Port, Service, ServiceName, Unit};
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::networking::v1 as networking;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::controller::{is_stateful, short_hash};
+use super::{Compiler, Object, keys};
+
+/// Returns the numbers at which others reach the ports of a service.
+pub(super) fn service_ports(unit: &Unit) -> BTreeMap<Name, u16> {
+    let mut ports = listening_ports(unit);
+    ports.extend(unit.ports.iter().filter_map(|(name, port)| Some((name.clone(), port.number()?))));
+    ports
+}
+
+/// Returns the protocols of a port. One that is for both has only TCP if its name says that it is for HTTP.
+pub(super) fn protocols(name: &Name, port: Port) -> &'static [&'static str] {
+    match port {
+        Port::Udp(_) => &["UDP"],
+        Port::Tcp(_) => &["TCP"],
+        _ if Mesh::is_http(name) || name == "https" => &["TCP"],
+        Port::Dynamic | Port::Fixed(_) => &["TCP", "UDP"],
+    }
+}
+
+/// Returns the name of a port in a container, which must be short and have a letter (RFC 6335).
+pub(super) fn port_name(name: &Name, protocol: &str) -> String {
+    let text = name.as_str();
+    let is_valid = text.len() <= 11 && !text.contains("--") && text.contains(|own: char| own.is_ascii_lowercase());
+    let base = if is_valid && !text.starts_with("udp-") { text.to_owned() } else { format!("p{}", short_hash(name)) };
+    if protocol == "UDP" { format!("udp-{base}") } else { base }
+}
+
+fn selector(labels: BTreeMap<String, String>) -> Option<LabelSelector> {
+    Some(LabelSelector { match_labels: Some(labels), match_expressions: None })
+}
+
+impl Compiler<'_> {
+    pub(super) fn network(&mut self, name: &ServiceName, service: &Service) {
+        let unit = &service.unit;
+        let mut ports = Vec::new();
+        for (port, number) in service_ports(unit) {
+            ports.extend(protocols(&port, unit.ports[&port]).iter().map(|protocol| core::ServicePort {
+                name: Some(if *protocol == "UDP" { port_name(&port, protocol) } else { port.to_string() }),
+                port: number.into(),
+                protocol: Some((*protocol).into()),
+                // By name, so that old and new pods can have different numbers during an update.
+                target_port: Some(IntOrString::String(port_name(&port, protocol))),
+                ..Default::default()
+            }));
+        }
+        let spec = core::ServiceSpec { selector: Some(keys::selector(name)), ports: Some(ports), ..Default::default() };
+        if is_stateful(service) {
+            let headless = core::ServiceSpec { cluster_ip: Some("None".into()), ..spec.clone() };
+            let metadata = self.meta_of(name, "-pods");
+            self.emit(Object::new(&core::Service { metadata, spec: Some(headless), status: None }));
+        }
+        if unit.ports.is_empty() {
+            return;
+        }
+        let is_fixed = unit.ports.values().any(|port| port.number().is_some());
+        self.findings.differ([(is_fixed, "ports", "a fixed port is open at the Service, and not on the nodes")]);
+        let mut object = core::Service { metadata: self.meta_of(name, ""), spec: Some(spec), status: None };
+        self.mesh_policies(name, service, &mut object);
+        self.emit(Object::new(&object));
+        if let (Some(mesh), Some(_)) = (&self.spec.mesh, self.spec.mesh_member(name)) {
+            self.network_policy(name, service, mesh);
+        }
+    }
+
+    /// Lets only the allowed callers connect. With Istio, which checks TCP itself, the policy is needed for UDP.
+    fn network_policy(&mut self, name: &ServiceName, service: &Service, mesh: &Mesh) {
+        let has_istio = self.options.istio.is_some();
+        let is_enforced = !mesh.permissive && !mesh.report_only;
+        let has_http_rules = service.allow.iter().any(Allow::is_for_http);
+        self.findings.differ([
+            (mesh.locality, "mesh(locality)", "it has no effect"),
+            (!has_istio, "mesh()", "without --istio, calls are NOT ENCRYPTED"),
+            (!has_istio && !is_enforced, "allow()", "without --istio, a mesh that is not strict checks nothing"),
+            (!has_istio && is_enforced, "allow()", "it holds only if the cluster's network enforces NetworkPolicy"),
+            (!has_istio && has_http_rules, "allow(methods, paths)", "without --istio, the caller may send any request"),
+        ]);
+        let unit = &service.unit;
+        let has_udp = unit.ports.iter().any(|(name, port)| protocols(name, *port).contains(&"UDP"));
+        if !is_enforced || has_istio && !has_udp {
+            return;
+        }
+        let ports = |only: Option<&Name>| {
+            let chosen = unit.ports.iter().filter(|(port, _)| only.is_none_or(|only| only == *port));
+            let ports = chosen.flat_map(|(name, port)| {
+                protocols(name, *port).iter().map(|protocol| networking::NetworkPolicyPort {
+                    port: Some(IntOrString::String(port_name(name, protocol))),
+                    protocol: Some((*protocol).into()),
+                    end_port: None,
+                })
+            });
+            Some(ports.collect())
+        };
+        let rule = |peer, only| networking::NetworkPolicyIngressRule { from: Some(vec![peer]), ports: ports(only) };
+        let mut ingress = vec![rule(self.callers(self.namespace_of(name), Some(keys::selector(name))), None)];
+        if service.allow.is_empty() {
+            ingress.extend(
+                self.open_namespaces(name).into_iter().map(|namespace| rule(self.callers(namespace, None), None)),
+            );
+        }
+        for Allow { caller, port, .. } in &service.allow {
+            let labels = if self.is_gateway(caller) {
+                let effect = "a gateway is let in only if its pods are in the gateway's namespace";
+                self.findings.differ([(!has_istio, "allow()", effect)]);
+                [("gateway.networking.k8s.io/gateway-name".to_owned(), caller.name().to_owned())].into()
+            } else {
+                keys::selector(caller)
+            };
+            ingress.push(rule(self.callers(self.namespace_of(caller), Some(labels)), port.as_ref()));
+        }
+        if has_istio {
+            let tcp = networking::NetworkPolicyPort { protocol: Some("TCP".into()), ..Default::default() };
+            ingress.push(networking::NetworkPolicyIngressRule { from: None, ports: Some(vec![tcp]) });
+        }
+        let spec = networking::NetworkPolicySpec {
+            pod_selector: selector(keys::selector(name)).unwrap_or_default().into(),
+            policy_types: Some(vec!["Ingress".into()]),
+            ingress: Some(ingress),
+            egress: None,
+        };
+        self.emit(Object::new(&networking::NetworkPolicy { metadata: self.meta_of(name, ""), spec: Some(spec) }));
+    }
+
+    fn callers(&self, namespace: String, pods: Option<BTreeMap<String, String>>) -> networking::NetworkPolicyPeer {
+        networking::NetworkPolicyPeer {
+            namespace_selector: selector([("kubernetes.io/metadata.name".to_owned(), namespace)].into()),
+            pod_selector: pods.and_then(selector),
+            ip_block: None,
+        }
+    }
+
+    /// Returns the namespaces that may call a service without rules.
+    pub(super) fn open_namespaces(&self, name: &ServiceName) -> BTreeSet<String> {
+        [self.options.namespace_for(None), self.namespace_of(name)].into()
+    }
+
+    pub(super) fn is_gateway(&self, name: &ServiceName) -> bool {
+        self.spec.services.get(name).is_some_and(|service| service.gateway.is_some())
+    }
+}

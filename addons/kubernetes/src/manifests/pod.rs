@@ -1,0 +1,233 @@
+//! The template of a pod, put together from its parts.
+
+use std::collections::BTreeMap;
+
+use icefield_platforms::workload::{Folders, ReplicaFacts, Variables, Workload, WorkloadKind, listening_ports};
+use icefield_spec::template::Peer;
+use icefield_spec::{Name, ReplicaIndex, Run, ServiceName, Unit};
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::controller::{is_stateful, short_hash};
+use super::network::{port_name, protocols, service_ports};
+use super::{Compiler, Object, SecretKind, keys, quantity, seconds, unless_empty};
+
+/// The folders of a pod. Those for endpoints and volumes are the same as in a container of Icefield's own.
+pub(super) const FOLDERS: Folders = Folders {
+    endpoints: "/run/icefield/endpoints",
+    package: "/icefield/package",
+    volumes: "/volumes",
+    files: "/icefield/files",
+};
+
+/// A pod with one container, while it is put together.
+#[derive(Default)]
+pub(super) struct PodDraft {
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) annotations: BTreeMap<String, String>,
+    pub(super) spec: core::PodSpec,
+    pub(super) container: core::Container,
+}
+
+impl Compiler<'_> {
+    /// Returns the template, and emits the objects that it refers to.
+    pub(super) fn pod_template(&mut self, workload: &Workload<'_>) -> core::PodTemplateSpec {
+        let Workload { name, unit, .. } = *workload;
+        let mut pod = PodDraft { labels: keys::main_selector(name), ..Default::default() };
+        pod.labels.insert(keys::DECLARATION.into(), self.options.namespace.to_string());
+        pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
+        pod.container.name = name.name().into();
+        let surroundings = [0, 1].map(|index| workload.surroundings(self.spec, &FOLDERS, &self.facts(workload, index)));
+        let [(given, data), (_, other_data)] = surroundings;
+        let variables = self.environment(workload, given, &mut pod);
+        self.program(workload, &variables, &mut pod);
+        self.storage(workload, [&data, &other_data], &mut pod);
+        self.probes(unit, &variables, &mut pod);
+        self.resources(unit, &mut pod);
+        self.lifecycle(workload, &mut pod);
+        self.scheduling(workload, &mut pod);
+        self.join_mesh(workload, &mut pod);
+        self.account(name, &mut pod);
+        let PodDraft { mut labels, annotations, mut spec, container } = pod;
+        spec.containers = vec![container];
+        labels.insert(keys::REVISION.into(), short_hash(&(&labels, &annotations, &spec)));
+        let annotations = (!annotations.is_empty()).then_some(annotations);
+        let metadata = ObjectMeta { labels: Some(labels), annotations, ..Default::default() };
+        core::PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+    }
+
+    /// Returns the facts of a made-up replica. Each used service has one endpoint, which is its Service.
+    fn facts(&self, workload: &Workload<'_>, index: u32) -> ReplicaFacts {
+        let node = |name: &str| Name::new(name).unwrap_or_else(|_| self.spec.cluster.clone());
+        let peers = workload.unit.peers().into_iter().filter_map(|written| {
+            let name = workload.peer(self.spec, &written)?;
+            let peer = Peer {
+                index: ReplicaIndex::MIN,
+                node: node("kubernetes"),
+                address: format!("{}.{}.svc", name.name(), self.namespace_of(name)),
+                ports: service_ports(&self.spec.services[name].unit),
+            };
+            Some((written, vec![peer]))
+        });
+        ReplicaFacts {
+            index: ReplicaIndex::new(index),
+            node: node(&format!("node-{index}")),
+            address: "0.0.0.0",
+            ports: listening_ports(workload.unit),
+            peers: peers.collect(),
+        }
+    }
+
+    /// Sets the container's variables. Returns them for expanding arguments.
+    fn environment(
+        &mut self,
+        workload: &Workload<'_>,
+        given: BTreeMap<String, String>,
+        pod: &mut PodDraft,
+    ) -> Variables {
+        let unit = workload.unit;
+        let escape = |text: &str| text.replace('$', "$$");
+        let mut variables = Variables { values: given, escape };
+        variables.values.values_mut().for_each(|value| *value = escape(value));
+        let has_index = matches!(workload.kind, WorkloadKind::Service(service) if is_stateful(service));
+        let index = if has_index { "metadata.labels['apps.kubernetes.io/pod-index']" } else { "metadata.name" };
+        let revision = format!("metadata.labels['{}']", keys::REVISION);
+        let mut env = Vec::new();
+        for (name, path) in
+            [("ICEFIELD_INDEX", index), ("ICEFIELD_NODE", "spec.nodeName"), ("ICEFIELD_REVISION", &revision)]
+        {
+            let field_ref = Some(core::ObjectFieldSelector { field_path: path.into(), api_version: None });
+            env.push(variable_from(name, core::EnvVarSource { field_ref, ..Default::default() }));
+            variables.values.insert(name.into(), format!("$({name})"));
+        }
+        variables.add_declared(unit);
+        for (name, secret) in &unit.secret_env {
+            self.need_secret(workload.name, secret, SecretKind::Value);
+            let selector =
+                core::SecretKeySelector { name: secret.to_string(), key: keys::SECRET_VALUE.into(), optional: None };
+            env.push(variable_from(name, core::EnvVarSource { secret_key_ref: Some(selector), ..Default::default() }));
+            variables.values.insert(name.clone(), format!("$({name})"));
+        }
+        // A reference works only after the variable that it names, so these come last.
+        let plain = variables.values.iter().filter(|(name, value)| **value != format!("$({name})"));
+        env.extend(plain.map(|(name, value)| core::EnvVar {
+            name: name.clone(),
+            value: Some(value.clone()),
+            value_from: None,
+        }));
+        pod.container.env = Some(env);
+        // Their variables would hide ours: a Service `db` makes `DB_PORT`.
+        pod.spec.enable_service_links = Some(false);
+        let namespace = self.namespace_of(workload.name);
+        let versions = unit.secret_names().into_iter().filter_map(|secret| {
+            Some(format!("{secret}={}", self.options.secret_versions.get(&(namespace.clone(), secret.clone()))?))
+        });
+        let versions = unless_empty(versions.collect());
+        pod.annotations.extend(versions.map(|versions| (keys::SECRET_VERSION.into(), versions.join(","))));
+        let effect = "it is the name of the pod, which is no number";
+        self.findings.differ([(!has_index, "$ICEFIELD_INDEX", effect)]);
+        let effect = "endpoints have one address, that of a Service, which chooses a replica for each connection";
+        self.findings.differ([(!unit.peers().is_empty(), "uses", effect)]);
+        variables
+    }
+
+    fn resources(&mut self, unit: &Unit, pod: &mut PodDraft) {
+        let mut limits = BTreeMap::from([("memory".to_owned(), quantity::bytes(unit.memory))]);
+        for (resource, amount) in &unit.resources {
+            let counterpart = keys::resource(resource);
+            self.findings.differs("resources", format!("nodes must offer {resource} as {counterpart}"));
+            limits.insert(counterpart, quantity::amount(*amount));
+        }
+        let requests = limits.clone().into_iter().chain([("cpu".to_owned(), quantity::cpu(unit.cpu))]).collect();
+        pod.container.resources =
+            Some(core::ResourceRequirements { limits: Some(limits), requests: Some(requests), claims: None });
+        let ports = listening_ports(unit).into_iter().flat_map(|(name, number)| {
+            protocols(&name, unit.ports[&name]).iter().map(move |protocol| core::ContainerPort {
+                name: Some(port_name(&name, protocol)),
+                container_port: number.into(),
+                protocol: Some((*protocol).into()),
+                ..Default::default()
+            })
+        });
+        let mut ports: Vec<_> = ports.collect();
+        // Two ports of a service may be published at one number, but a container lists each only once.
+        ports.sort_by_key(|port| (port.container_port, port.protocol.clone()));
+        if ports
+            .windows(2)
+            .any(|two| (two[0].container_port, &two[0].protocol) == (two[1].container_port, &two[1].protocol))
+        {
+            self.findings.refuse("publish", "two ports have the same number in the container");
+        }
+        pod.container.ports = unless_empty(ports);
+    }
+
+    fn lifecycle(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
+        // Without `..`, so that a new setting does not compile until it has a place.
+        let Unit {
+            restart,
+            drain,
+            stop,
+            stop_grace,
+            ports,
+            run: _,
+            user: _,
+            process: _,
+            cpu: _,
+            memory: _,
+            autosize: _,
+            resources: _,
+            volumes: _,
+            env: _,
+            secret_env: _,
+            files: _,
+            secrets: _,
+            uses: _,
+            used_ports: _,
+            health: _,
+            singleton: _,
+            once: _,
+        } = workload.unit;
+        let (drains, can_sleep) = (!ports.is_empty() && drain.get() > 0, self.options.version.0 >= 30);
+        self.findings.differ([
+            (!restart.is_default(), "restart", "replicas are always restarted, after ten seconds to five minutes"),
+            (stop.is_some(), "stop", "the first process gets the image's stop signal"),
+            (drains && !can_sleep, "drain", "before Kubernetes 1.30, replicas end while requests may still arrive"),
+        ]);
+        let drain = if drains && can_sleep { seconds(*drain) } else { 0 };
+        if drain > 0 {
+            let sleep = Some(core::SleepAction { seconds: drain.into() });
+            let pre_stop = Some(core::LifecycleHandler { sleep, ..Default::default() });
+            pod.container.lifecycle = Some(core::Lifecycle { pre_stop, ..Default::default() });
+        }
+        pod.spec.termination_grace_period_seconds = Some(i64::from(drain) + i64::from(seconds(*stop_grace)));
+        pod.container.termination_message_policy = Some("FallbackToLogsOnError".into());
+        if matches!(&workload.unit.run, Run::Container(container) if container.host_network) && !ports.is_empty() {
+            self.findings.differs("network = \"host\"", "all replicas have the same ports, so a node has at most one");
+        }
+        match workload.kind {
+            WorkloadKind::Job(_) => pod.spec.restart_policy = Some("Never".into()),
+            WorkloadKind::Service(service) => {
+                let Some(metrics) = &service.metrics else { return };
+                let port = listening_ports(workload.unit).get(&metrics.port).map(u16::to_string).unwrap_or_default();
+                let scrape = [("scrape", "true".to_owned()), ("path", metrics.path.clone()), ("port", port)];
+                pod.annotations.extend(scrape.map(|(key, value)| (format!("prometheus.io/{key}"), value)));
+            }
+        }
+    }
+
+    /// Gives the pod an identity of its own, without a token for the API.
+    fn account(&mut self, name: &ServiceName, pod: &mut PodDraft) {
+        let metadata = self.meta_of(name, "");
+        let account =
+            core::ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() };
+        if ["default", super::istio::WAYPOINT].contains(&name.name()) {
+            self.findings.refuse("name", "the ServiceAccount of this name is the identity of other pods");
+        }
+        self.emit(Object::new(&account));
+        pod.spec.service_account_name = Some(name.name().into());
+    }
+}
+
+fn variable_from(name: &str, source: core::EnvVarSource) -> core::EnvVar {
+    core::EnvVar { name: name.into(), value: None, value_from: Some(source) }
+}

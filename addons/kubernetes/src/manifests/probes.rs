@@ -1,0 +1,73 @@
+//! A health check as the three probes of a container.
+
+use icefield_platforms::workload::{Variables, listening_ports};
+use icefield_spec::{CheckTls, Health, HttpCheck, HttpMethod, Probe, Unit};
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::pod::PodDraft;
+use super::{Compiler, int, seconds, unless_empty};
+
+impl Compiler<'_> {
+    pub(super) fn probes(&mut self, unit: &Unit, variables: &Variables, pod: &mut PodDraft) {
+        let Some(Health { probe, interval, timeout, threshold, grace }) = &unit.health else { return };
+        let is_fractional = [interval, timeout].iter().any(|time| !time.get().is_multiple_of(1000));
+        self.findings.differ([(is_fractional, "health", "its times are rounded up to seconds")]);
+        let port = probe.port().and_then(|port| listening_ports(unit).get(port).copied()).map_or(0, i32::from);
+        let period = seconds(*interval).max(1);
+        let check = core::Probe {
+            period_seconds: Some(period),
+            timeout_seconds: Some(seconds(*timeout).max(1)),
+            failure_threshold: Some(int(*threshold)),
+            ..self.handler(probe, port, variables)
+        };
+        let attempts = Some(((seconds(*grace) + period - 1) / period).max(1));
+        pod.container.startup_probe = Some(core::Probe { failure_threshold: attempts, ..check.clone() });
+        pod.container.readiness_probe = Some(check.clone());
+        pod.container.liveness_probe = Some(check);
+    }
+
+    fn handler(&mut self, probe: &Probe, port: i32, variables: &Variables) -> core::Probe {
+        let tcp_socket = Some(core::TCPSocketAction { port: IntOrString::Int(port), host: None });
+        match probe {
+            Probe::Http { path, http, port: _ } => {
+                let HttpCheck { method, headers, tls, status, contains, follow: _ } = &**http;
+                self.findings.differ([
+                    (*method != HttpMethod::Get, "http(method)", "the check is a GET"),
+                    (!status.is_empty(), "http(status)", "200 to 399 are healthy"),
+                    (contains.is_some(), "http(contains)", "the body is not looked at"),
+                    (*tls == Some(CheckTls::Verified), "http(tls)", "the certificate is not verified"),
+                ]);
+                let headers =
+                    headers.iter().map(|(name, value)| core::HTTPHeader { name: name.clone(), value: value.clone() });
+                let action = core::HTTPGetAction {
+                    path: Some(path.clone()),
+                    port: IntOrString::Int(port),
+                    scheme: tls.map(|_| "HTTPS".into()),
+                    http_headers: unless_empty(headers.collect()),
+                    ..Default::default()
+                };
+                core::Probe { http_get: Some(action), ..Default::default() }
+            }
+            Probe::Grpc { tls: Some(_), .. } => {
+                self.findings.differs("grpc(tls)", "only the connection is checked");
+                core::Probe { tcp_socket, ..Default::default() }
+            }
+            Probe::Grpc { service, host, .. } => {
+                self.findings.differ([(host.is_some(), "grpc(host)", "the request names the pod's address")]);
+                let service = (!service.is_empty()).then(|| service.clone());
+                core::Probe { grpc: Some(core::GRPCAction { port, service }), ..Default::default() }
+            }
+            Probe::Tcp { .. } => core::Probe { tcp_socket, ..Default::default() },
+            Probe::Exec { command } => {
+                let command: Vec<String> = command.iter().map(|word| variables.expand(word)).collect();
+                if command.iter().any(|word| word.replace("$$", "").contains("$(")) {
+                    let reason =
+                        "the kubelet leaves secrets and ICEFIELD_… empty in arguments; let a shell read $$NAME";
+                    self.findings.refuse("command()", reason);
+                }
+                core::Probe { exec: Some(core::ExecAction { command: Some(command) }), ..Default::default() }
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Placement rules as affinities, spread constraints, tolerations and priorities.
+
+use std::collections::BTreeMap;
+
+use icefield_platforms::workload::{Workload, WorkloadKind};
+use icefield_spec::{Affinity, Condition, Layout, Prefer, Rules, ServiceName, Spread};
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde::{Deserialize, Serialize};
+
+use super::pod::PodDraft;
+use super::{Compiler, Object, int, keys, unless_empty};
+
+/// The placement rules that a pod's own fields cannot express. The bridge reads them from [`keys::PLACEMENT`].
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlacementHints {
+    /// The way in which replicas fill nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layout: Option<Layout>,
+    /// The cost of moving a replica, in points.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub move_cost: Option<u32>,
+    /// All spreads in their order, by the labels of Kubernetes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub spread: Vec<Spread>,
+}
+
+fn requirement(label: &str, operator: &str, values: Vec<String>) -> core::NodeSelectorRequirement {
+    core::NodeSelectorRequirement {
+        key: keys::node_label(label).into(),
+        operator: operator.into(),
+        values: unless_empty(values),
+    }
+}
+
+fn requirements(label: &str, condition: &Condition) -> Vec<core::NodeSelectorRequirement> {
+    let Condition { any_of, none_of, exists, at_least, at_most } = condition;
+    let all = [
+        any_of.clone().map(|values| ("In", values)),
+        unless_empty(none_of.clone()).map(|values| ("NotIn", values)),
+        exists.map(|exists| (if exists { "Exists" } else { "DoesNotExist" }, Vec::new())),
+        at_least.map(|least| ("Gt", vec![least.saturating_sub(1).to_string()])),
+        at_most.map(|most| ("Lt", vec![most.saturating_add(1).to_string()])),
+    ];
+    all.into_iter().flatten().map(|(operator, values)| requirement(label, operator, values)).collect()
+}
+
+fn term(requirements: Vec<core::NodeSelectorRequirement>) -> core::NodeSelectorTerm {
+    core::NodeSelectorTerm { match_expressions: Some(requirements), match_fields: None }
+}
+
+/// Converts a preference. Weights are positive there, so avoiding a value is preferring all others.
+fn preference(Prefer { label, value, weight }: &Prefer) -> core::PreferredSchedulingTerm {
+    let operator = if *weight > 0 { "In" } else { "NotIn" };
+    core::PreferredSchedulingTerm {
+        weight: weight.abs(),
+        preference: term(vec![requirement(label, operator, vec![value.clone()])]),
+    }
+}
+
+fn selector(labels: BTreeMap<String, String>) -> Option<LabelSelector> {
+    Some(LabelSelector { match_labels: Some(labels), match_expressions: None })
+}
+
+impl Compiler<'_> {
+    pub(super) fn scheduling(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
+        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost, gang } =
+            workload.rules;
+        let required =
+            unless_empty(require.iter().flat_map(|(label, condition)| requirements(label, condition)).collect());
+        let node_affinity = core::NodeAffinity {
+            required_during_scheduling_ignored_during_execution: required
+                .map(|required| core::NodeSelector { node_selector_terms: vec![term(required)] }),
+            preferred_during_scheduling_ignored_during_execution: unless_empty(
+                prefer.iter().filter(|rule| rule.weight != 0).map(preference).collect(),
+            ),
+        };
+        let near = keep_with.iter().map(|rule| self.affinity_term(workload.name, rule)).collect();
+        let mut far: Vec<_> = keep_from.iter().map(|rule| self.affinity_term(workload.name, rule)).collect();
+        far.extend(spread.iter().filter(|rule| rule.max == Some(1)).map(|rule| core::PodAffinityTerm {
+            label_selector: selector(keys::main_selector(workload.name)),
+            topology_key: keys::node_label(&rule.label).into(),
+            ..Default::default()
+        }));
+        let affinity = core::Affinity {
+            node_affinity: Some(node_affinity).filter(|affinity| *affinity != Default::default()),
+            pod_affinity: unless_empty(near).map(|terms| core::PodAffinity {
+                required_during_scheduling_ignored_during_execution: Some(terms),
+                ..Default::default()
+            }),
+            pod_anti_affinity: unless_empty(far).map(|terms| core::PodAntiAffinity {
+                required_during_scheduling_ignored_during_execution: Some(terms),
+                ..Default::default()
+            }),
+        };
+        pod.spec.affinity = Some(affinity).filter(|affinity| *affinity != Default::default());
+        pod.spec.topology_spread_constraints =
+            unless_empty(spread.iter().map(|rule| constraint(workload.name, rule)).collect());
+        let toleration = |taint: &String| core::Toleration {
+            key: Some(taint.clone()),
+            operator: Some("Exists".into()),
+            ..Default::default()
+        };
+        pod.spec.tolerations = unless_empty(tolerate.iter().map(toleration).collect());
+        pod.spec.priority_class_name = self.priority_class(workload.priority);
+
+        let only_bridge = "only the bridge goes by it";
+        self.findings.differ([
+            (
+                !require.is_empty() || !keep_with.is_empty(),
+                "require, keep_with",
+                "a rule is checked only when a replica starts, and changing one replaces all replicas",
+            ),
+            (
+                spread.iter().any(|rule| rule.max.is_some_and(|max| max > 1)),
+                "spread(max)",
+                "above 1, it is only a wish, which the bridge follows",
+            ),
+            (spread.iter().any(|rule| rule.weight.is_some()), "spread(weight)", only_bridge),
+            (
+                spread.iter().any(|rule| rule.min_domains.is_some() && rule.max_skew.is_none()),
+                "spread(min_domains)",
+                "max_skew = 1 holds, too",
+            ),
+            (
+                require.contains_key(icefield_spec::CLOCK_LABEL),
+                "require clock",
+                "only nodes that run `icefield bridge clock` have one",
+            ),
+            (*layout != Layout::Balanced, "layout", only_bridge),
+            (!talks_to.is_empty(), "talks_to", "it has no effect"),
+            (move_cost.is_some(), "move_cost", only_bridge),
+            (*gang, "gang", "pods are placed one by one"),
+        ]);
+        if !matches!(workload.kind, WorkloadKind::Service(service) if service.daemon) {
+            let spread =
+                spread.iter().map(|rule| Spread { label: keys::node_label(&rule.label).into(), ..rule.clone() });
+            let layout = (*layout != Layout::Balanced).then_some(*layout);
+            let hints = PlacementHints { layout, move_cost: *move_cost, spread: spread.collect() };
+            pod.labels.insert(keys::PLACEMENT.into(), keys::ENGINE.into());
+            if hints != PlacementHints::default() {
+                pod.annotations.insert(keys::PLACEMENT.into(), serde_json::json!(hints).to_string());
+            }
+        }
+    }
+
+    fn affinity_term(&mut self, own: &ServiceName, Affinity { service, label }: &Affinity) -> core::PodAffinityTerm {
+        if self.spec.services.get(service).is_some_and(|other| other.unit.run.is_proxy()) {
+            self.findings.refuse("keep_with, keep_from", format!("{service} has no pods of Icefield's on Kubernetes"));
+        }
+        core::PodAffinityTerm {
+            label_selector: selector(keys::selector(service)),
+            namespaces: (service.namespace() != own.namespace()).then(|| vec![self.namespace_of(service)]),
+            topology_key: keys::node_label(label).into(),
+            ..Default::default()
+        }
+    }
+
+    fn priority_class(&mut self, priority: i32) -> Option<String> {
+        if priority == 0 {
+            return None;
+        }
+        let sign = if priority < 0 { "minus-" } else { "" };
+        let name = format!("{}-priority-{sign}{}", self.options.namespace, priority.abs());
+        let class = PriorityClass { metadata: self.meta(None, &name), value: priority, ..Default::default() };
+        self.emit_shared(Object::new(&class));
+        Some(name)
+    }
+}
+
+fn constraint(name: &ServiceName, rule: &Spread) -> core::TopologySpreadConstraint {
+    let is_hard = rule.max_skew.is_some() || rule.min_domains.is_some();
+    core::TopologySpreadConstraint {
+        topology_key: keys::node_label(&rule.label).into(),
+        max_skew: rule.max_skew.map_or(1, int),
+        min_domains: rule.min_domains.map(int),
+        when_unsatisfiable: if is_hard { "DoNotSchedule" } else { "ScheduleAnyway" }.into(),
+        label_selector: selector(keys::main_selector(name)),
+        // Pods that are about to be replaced must not push the new ones out of balance (KEP-3243).
+        match_label_keys: Some(vec![keys::REVISION.into()]),
+        node_taints_policy: Some("Honor".into()),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,373 @@
+//! The pods and nodes of a cluster as input of the placement engine.
+//!
+//! The pods of one service or controller are one service of the engine. Pods that must stay are tied to their nodes, where
+//! they take room and attract or repel others.
+
+mod constraints;
+mod node;
+mod pod;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use icefield_placement::{
+    Acceptance, Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
+    Solution,
+};
+use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Revision, Rules, ServiceName};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+
+use self::constraints::{PodTerm, selects, tolerates};
+pub use self::node::{NodeFacts, RISK};
+use self::pod::Amounts;
+pub use self::pod::PodFacts;
+use crate::manifests::keys;
+use crate::{ApiError, Kubernetes};
+
+/// The annotation of a pod with the node that the bridge has chosen.
+pub(crate) const CHOSEN_NODE: &str = "icefield.dev/node";
+/// The annotation of a pod with the reason for that choice, or for leaving it to Kubernetes.
+pub(crate) const REASON: &str = "icefield.dev/reason";
+/// The annotation of a pod that is evicted, with the node for its replacement.
+pub(crate) const MOVE_TO: &str = "icefield.dev/move-to";
+/// The engine's label of nodes that are to be avoided.
+const AVOIDED: &str = "at-risk";
+
+/// The steps of the search for a better layout of new pods: for each of them, and at most.
+const STEPS_PER_POD: u64 = 1_000;
+const MOST_STEPS: u64 = 1_000_000;
+
+/// The nodes and pods of a cluster at one moment.
+#[derive(Debug, Clone, Default)]
+pub struct Snapshot {
+    /// The nodes.
+    pub nodes: Vec<Arc<NodeFacts>>,
+    /// The pods that have not ended.
+    pub pods: Vec<Arc<PodFacts>>,
+}
+
+/// The decision about a gated pod.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Decision {
+    pub(crate) pod: Arc<PodFacts>,
+    /// The node; `None` leaves the pod to the scheduler of Kubernetes.
+    pub(crate) node: Option<String>,
+    pub(crate) reason: String,
+    /// True if a pod that it must be near may still appear.
+    pub(crate) may_wait: bool,
+}
+
+/// The move of a pod to a better node.
+#[derive(Debug, Clone)]
+pub struct Move {
+    /// The pod.
+    pub pod: Arc<PodFacts>,
+    /// The name of the node.
+    pub to: String,
+    /// The reason.
+    pub reason: String,
+}
+
+/// An engine that was fed with a snapshot.
+struct FedEngine {
+    engine: Engine,
+    pods: BTreeMap<ReplicaId, Arc<PodFacts>>,
+    /// The names of nodes in Kubernetes, by those in the engine.
+    nodes: BTreeMap<Name, String>,
+}
+
+/// Returns a valid name that is like `text`, and that no other text gets.
+fn engine_name(text: &str) -> Name {
+    Name::new(text).unwrap_or_else(|_| {
+        let plain =
+            text.chars().take(50).map(|own| if own.is_ascii_lowercase() || own.is_ascii_digit() { own } else { '-' });
+        let name = format!("{}-{}", plain.collect::<String>(), Revision::of(text).short());
+        Name::new(name.trim_start_matches('-')).expect("it has only letters, digits and inner hyphens")
+    })
+}
+
+fn service_of(pod: &PodFacts) -> ServiceName {
+    // A pod that is ending takes room, but is no replica any more.
+    let group = if pod.is_terminating { "ending pods" } else { &pod.group };
+    ServiceName::new(Some(&engine_name(&pod.id.namespace)), &engine_name(group))
+}
+
+fn taint_name(taint: &Taint) -> String {
+    format!("{}={}:{}", taint.key, taint.value.as_deref().unwrap_or_default(), taint.effect)
+}
+
+/// Splits amounts into CPU, memory and the rest.
+fn resources(amounts: &Amounts) -> (Cpu, Bytes, BTreeMap<String, Amount>) {
+    let mut rest: BTreeMap<_, _> =
+        amounts.iter().map(|(name, amount)| (name.clone(), Amount::Count(*amount))).collect();
+    let [cpu, memory] = ["cpu", "memory"].map(|name| rest.remove(name).map_or(0, Amount::get));
+    (Cpu::from_millis(cpu).min(Cpu::MAX), Bytes::new(memory), rest)
+}
+
+fn host(node: &NodeFacts, may_empty: bool) -> Host {
+    let (name, (cpu, memory, resources)) = (engine_name(&node.name), resources(&node.allocatable));
+    let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
+    let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
+    let acceptance = match node {
+        NodeFacts { is_failing: true, .. } if may_empty => Acceptance::Evicting,
+        NodeFacts { is_failing: false, is_open: true, .. } => Acceptance::Ready,
+        _ => Acceptance::Cordoned,
+    };
+    let (labels, taints) = (labels.chain(own).collect(), node.taints.iter().map(taint_name).collect());
+    Host { resources, labels, taints, acceptance, ..Host::new(name, cpu, memory) }
+}
+
+/// The facts about a whole snapshot that the demand of each pod depends on.
+struct Surroundings<'a> {
+    taints: BTreeMap<String, &'a Taint>,
+    has_avoided_nodes: bool,
+    by_namespace: BTreeMap<&'a str, Vec<&'a PodFacts>>,
+}
+
+impl Surroundings<'_> {
+    fn services(&self, term: &PodTerm) -> BTreeSet<ServiceName> {
+        let pods = term.namespaces.iter().filter_map(|namespace| self.by_namespace.get(namespace.as_str())).flatten();
+        pods.filter(|pod| selects(term.selector.as_ref(), &pod.labels)).map(|pod| service_of(pod)).collect()
+    }
+
+    fn rules(&self, pod: &PodFacts, is_free: bool) -> Rules {
+        let (constraints, own) = (&pod.constraints, service_of(pod));
+        let mut rules = match is_free {
+            true => constraints.rules.clone(),
+            false => Rules { layout: constraints.rules.layout, ..Rules::default() },
+        };
+        let is_tolerated = |taint: &Taint| !is_free || constraints.tolerations.iter().any(|own| tolerates(own, taint));
+        rules.tolerate =
+            self.taints.iter().filter(|(_, taint)| is_tolerated(taint)).map(|(name, _)| name.clone()).collect();
+        for term in constraints.far.iter().filter(|_| !pod.is_terminating) {
+            let others = self.services(term).into_iter().filter(|service| *service != own);
+            rules.keep_from.extend(others.map(|service| Affinity { service, label: term.label.clone() }));
+        }
+        if is_free {
+            // Being near any one of the selected pods is enough.
+            rules.keep_with.extend(constraints.near.iter().map(|term| Affinity {
+                service: self.services(term).pop_first().unwrap_or_else(|| engine_name("no such pod").into()),
+                label: term.label.clone(),
+            }));
+            rules.prefer.extend(self.has_avoided_nodes.then(|| Prefer {
+                label: AVOIDED.into(),
+                value: "true".into(),
+                weight: -100,
+            }));
+        }
+        rules
+    }
+
+    /// Returns the demands of the pods of one service, which are sorted by age.
+    fn demands(&self, pods: &[&Arc<PodFacts>], is_free: &dyn Fn(&PodFacts) -> bool) -> Vec<Demand> {
+        let Some(newest) = pods.last() else { return Vec::new() };
+        let is_beside = |pod: &PodFacts| !newest.is_spread_with(pod);
+        let mut classes: Vec<(&PodFacts, Demand)> = Vec::new();
+        for (index, pod) in ReplicaIndex::all().zip(pods) {
+            let is_alike = |other: &PodFacts| {
+                (is_free(other), is_beside(other), other.priority) == (is_free(pod), is_beside(pod), pod.priority)
+                    && (&other.requests, &other.constraints) == (&pod.requests, &pod.constraints)
+            };
+            let position = classes.iter().rposition(|(other, _)| is_alike(other)).unwrap_or_else(|| {
+                let (cpu, memory, resources) = resources(&pod.requests);
+                let demand = Demand {
+                    revision: revision(),
+                    indexes: Vec::new(),
+                    cpu,
+                    memory,
+                    resources,
+                    ports: BTreeMap::new(),
+                    rules: self.rules(pod, is_free(pod)),
+                    one_per_node: false,
+                    driver: None,
+                    privileges: Vec::new(),
+                    priority: pod.priority,
+                    namespace: None,
+                    ties: BTreeMap::new(),
+                    survives_loss: false,
+                    beside: is_beside(pod),
+                    had_reservation: false,
+                };
+                classes.push((pod, demand));
+                classes.len() - 1
+            });
+            let demand = &mut classes[position].1;
+            demand.indexes.push(index);
+            demand.ties.extend(pod.place().filter(|_| !is_free(pod)).map(|node| (index, engine_name(node))));
+        }
+        classes.into_iter().map(|(_, demand)| demand).collect()
+    }
+}
+
+/// Returns the revision of all replicas. Kubernetes replaces pods itself, so the engine need not tell them apart.
+fn revision() -> Revision {
+    static REVISION: std::sync::LazyLock<Revision> = std::sync::LazyLock::new(|| Revision::of("pod"));
+    *REVISION
+}
+
+impl Snapshot {
+    /// Reads all nodes and pods.
+    pub async fn read(api: &Kubernetes) -> Result<Self, ApiError> {
+        let (nodes, pods) = (api.list("Node", "", "").await?, api.list("Pod", "", "").await?);
+        let nodes = nodes.into_iter().filter_map(|node| NodeFacts::of(&typed::<Node>(&node.0)?));
+        let pods = pods.into_iter().filter_map(|pod| PodFacts::of(&typed::<Pod>(&pod.0)?));
+        Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect() })
+    }
+
+    /// Feeds an engine with the pods that are free to be placed, and those that take room.
+    fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> FedEngine {
+        let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
+        let mut fed = FedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
+        self.nodes.iter().for_each(|node| fed.engine.set_host(host(node, may_empty)));
+        let mut surroundings = Surroundings {
+            taints: self.nodes.iter().flat_map(|node| &node.taints).map(|taint| (taint_name(taint), taint)).collect(),
+            has_avoided_nodes: self.nodes.iter().any(|node| node.is_avoided),
+            by_namespace: BTreeMap::new(),
+        };
+        let mut services: BTreeMap<ServiceName, Vec<&Arc<PodFacts>>> = BTreeMap::new();
+        for pod in self.pods.iter().filter(|pod| is_free(pod) || pod.place().is_some()) {
+            services.entry(service_of(pod)).or_default().push(pod);
+            surroundings
+                .by_namespace
+                .entry(&pod.id.namespace)
+                .or_default()
+                .extend((!pod.is_terminating).then_some(&**pod));
+        }
+        let mut placement = Placement::default();
+        for (service, mut pods) in services {
+            pods.sort_by_key(|pod| (pod.created, pod.is_gated, &pod.id));
+            fed.engine.set_service(service.clone(), surroundings.demands(&pods, is_free));
+            for (index, pod) in ReplicaIndex::all().zip(pods) {
+                let replica = ReplicaId::new(service.clone(), index);
+                // The replacement of an evicted pod is tried where the rebalancing wants it, and moved if it does not fit.
+                if let Some(node) = pod.place().or(pod.move_to.as_deref()).map(engine_name) {
+                    placement
+                        .insert(replica.clone(), Assignment { node, revision: revision(), ports: BTreeMap::new() });
+                }
+                fed.pods.insert(replica, Arc::clone(pod));
+            }
+        }
+        fed.engine.set_placement(&placement);
+        fed
+    }
+
+    /// Returns the reason why the engine must not choose a pod's node.
+    ///
+    /// The scheduler does not notice a broken limit of the skew: it compares only the domains that the pod's affinity admits,
+    /// and then that is one. So the engine must count exactly the pods that the scheduler would.
+    fn obstacle(&self, pod: &PodFacts) -> Option<&'static str> {
+        let differs = |selector| {
+            let mut others =
+                self.pods.iter().filter(|other| other.id.namespace == pod.id.namespace && !other.is_terminating);
+            others.any(|other| selects(Some(selector), &other.labels) != pod.is_spread_with(other))
+        };
+        let is_mixed =
+            || pod.constraints.counted.iter().any(differs).then_some("its spread counts other pods than its peers");
+        pod.constraints.unsupported.or_else(is_mixed)
+    }
+
+    /// Places the gated pods together. The decisions are in the order in which the scheduler should see the pods.
+    pub(crate) fn decide(&self) -> Vec<Decision> {
+        let is_waiting = |pod: &PodFacts| pod.is_gated && !pod.is_terminating;
+        let waiting = self.pods.iter().filter(|pod| is_waiting(pod));
+        let obstacles: BTreeMap<&str, &str> =
+            waiting.filter_map(|pod| Some((pod.uid.as_str(), self.obstacle(pod)?))).collect();
+        let is_free = |pod: &PodFacts| is_waiting(pod) && !obstacles.contains_key(pod.uid.as_str());
+        let FedEngine { mut engine, pods, nodes } = self.feed(&is_free, false);
+        // The search must not undo a rebalancing, which has looked at more than these pods.
+        let free = self.pods.iter().filter(|pod| is_free(pod));
+        let count = if free.clone().any(|pod| pod.move_to.is_some()) { 0 } else { free.count() as u64 };
+        let solution = if count > 1 {
+            let steps = Some((count * STEPS_PER_POD).min(MOST_STEPS));
+            let effort = Effort { seed: 1, threads: 1, steps, moves: None, stop: &|| false, spent: None };
+            let Improvement { changes, unplaced, .. } = engine.improve(&effort, &mut |_| {});
+            Solution { changes, unplaced }
+        } else {
+            engine.solve()
+        };
+        let mut decisions: BTreeMap<String, Decision> = BTreeMap::new();
+        let mut decide = |pod: &Arc<PodFacts>, node: Option<String>, reason: String| {
+            let may_wait = node.is_none() && is_free(pod) && !pod.constraints.near.is_empty();
+            decisions.extend(
+                is_waiting(pod).then(|| (pod.uid.clone(), Decision { pod: Arc::clone(pod), node, reason, may_wait })),
+            );
+        };
+        for pod in self.pods.iter().filter(|pod| is_waiting(pod)) {
+            match obstacles.get(pod.uid.as_str()) {
+                Some(reason) => decide(pod, None, format!("left to Kubernetes, because {reason}")),
+                None => decide(pod, pod.move_to.clone(), "moved by a rebalancing".into()),
+            }
+        }
+        for change in solution.changes {
+            if let ChangeKind::Place { to } | ChangeKind::Move { to, .. } = change.kind {
+                decide(&pods[&change.replica], nodes.get(&to.node).cloned(), change.reason);
+            }
+        }
+        for unplaced in solution.unplaced {
+            let rules: Vec<&str> = unplaced.reasons.iter().map(|reason| reason.rule.as_str()).collect();
+            decide(
+                &pods[&unplaced.replica],
+                None,
+                format!("left to Kubernetes, because no node fits: {}", rules.join(", ")),
+            );
+        }
+        let mut decisions: Vec<Decision> = decisions.into_values().collect();
+        decisions.sort_by_key(|Decision { pod, node, .. }| {
+            (node.is_none(), !pod.constraints.near.is_empty(), std::cmp::Reverse(pod.priority), pod.created)
+        });
+        decisions
+    }
+
+    /// Explains the pods of a service or controller, from the oldest to the newest.
+    pub fn explain(&self, namespace: &str, group: &str) -> Vec<(Arc<PodFacts>, Explanation)> {
+        let is_free = |pod: &PodFacts| pod.id.namespace == namespace && pod.group == group && !pod.is_terminating;
+        let FedEngine { mut engine, pods, .. } = self.feed(&is_free, false);
+        let explanations =
+            engine.explain_service(&ServiceName::new(Some(&engine_name(namespace)), &engine_name(group)));
+        let explained = explanations.into_iter().map(|mut explanation| {
+            let pod = Arc::clone(&pods[&explanation.replica]);
+            // The engine explains where it would have the pod, which may not be where it is.
+            let node = pod.place().map(engine_name);
+            if node.is_some() && explanation.assignment.as_ref().map(|own| &own.node) != node.as_ref() {
+                explanation.assignment =
+                    node.map(|node| Assignment { node, revision: revision(), ports: BTreeMap::new() });
+                explanation.score.clear();
+            }
+            (pod, explanation)
+        });
+        explained.collect()
+    }
+
+    /// Searches for a better layout of the pods that the bridge has placed or could have.
+    pub fn improve(&self, is_in_scope: &dyn Fn(&PodFacts) -> bool, effort: &Effort<'_>) -> (Improvement, Vec<Move>) {
+        let unsupported: BTreeSet<&str> =
+            self.pods.iter().filter(|pod| self.obstacle(pod).is_some()).map(|pod| pod.uid.as_str()).collect();
+        let is_free = |pod: &PodFacts| {
+            let is_managed = pod.reason.is_some() || pod.labels.contains_key(keys::PLACEMENT);
+            let is_movable = pod.is_replaceable() && !pod.is_terminating && !unsupported.contains(pod.uid.as_str());
+            is_managed && is_movable && pod.node.is_some() && is_in_scope(pod)
+        };
+        let FedEngine { mut engine, pods, nodes } = self.feed(&is_free, true);
+        let mut improvement = engine.improve(effort, &mut |_| {});
+        let moves = improvement.changes.drain(..).filter_map(|change| {
+            let (ChangeKind::Move { to, .. }, pod) = (change.kind, &pods[&change.replica]) else { return None };
+            let failing = self.nodes.iter().find(|node| node.is_failing && pod.node.as_ref() == Some(&node.name));
+            let reason = failing.map_or(change.reason, |node| format!("{} is likely to fail", node.name));
+            Some(Move { pod: Arc::clone(pod), to: nodes.get(&to.node)?.clone(), reason }).filter(|_| is_free(pod))
+        });
+        let moves = moves.collect();
+        (improvement, moves)
+    }
+
+    /// Returns the namespaces that have pods of a service or controller.
+    pub fn namespaces_with(&self, group: &str) -> BTreeSet<&str> {
+        self.pods.iter().filter(|pod| pod.group == group).map(|pod| pod.id.namespace.as_str()).collect()
+    }
+}
+
+/// Converts an object by way of its text, which the watchers need anyway. Each other way would compile the huge types again.
+fn typed<T: serde::de::DeserializeOwned>(object: &serde_json::Value) -> Option<T> {
+    serde_json::from_str(&object.to_string()).ok()
+}

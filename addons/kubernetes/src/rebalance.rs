@@ -1,0 +1,59 @@
+//! Moves pods by evictions, which Kubernetes grants only within their disruption budgets.
+
+use std::time::Duration;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::api::path;
+use crate::manifests::Object;
+use crate::model::{MOVE_TO, Move};
+use crate::{ApiError, Kubernetes};
+
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Evicts a pod, and waits until its controller has as many ready pods as before. Waits for ever if a budget never allows it.
+pub async fn carry_out(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<(), ApiError> {
+    let owner = pod.owner.as_ref().map_or("", |(_, uid)| uid);
+    let ready = async || {
+        let pods = api.list("Pod", &pod.id.namespace, "").await?;
+        let is_ready = |own: &&Object| {
+            own.items("/metadata/ownerReferences").iter().any(|reference| reference["uid"] == owner)
+                && own.text("/metadata/deletionTimestamp").is_empty()
+                && own.items("/status/conditions").iter().any(|own| own["type"] == "Ready" && own["status"] == "True")
+        };
+        Ok::<_, ApiError>(pods.iter().filter(is_ready).count())
+    };
+    let before = ready().await?;
+    let annotation = json!({ "metadata": { "uid": pod.uid, "annotations": { MOVE_TO: to } } });
+    let mut result = api.patch(&pod.id, &annotation).await.map(drop);
+    if result.is_ok() {
+        let metadata = json!({ "name": pod.id.name, "namespace": pod.id.namespace });
+        let options = json!({ "preconditions": { "uid": pod.uid } });
+        result = evict(
+            api,
+            &path(&pod.id)?,
+            &json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata, "deleteOptions": options }),
+        )
+        .await;
+    }
+    match result {
+        // It has gone by itself since the search.
+        Err(error) if error.is(404) || error.is(409) => return Ok(()),
+        result => result?,
+    }
+    while ready().await? < before {
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+async fn evict(api: &Kubernetes, pod: &str, eviction: &Value) -> Result<(), ApiError> {
+    loop {
+        match api.send(Method::POST, &format!("{pod}/eviction"), Some(("application/json", eviction))).await {
+            // The client repeats a request that a budget refuses, so that may also end as a timeout.
+            Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => tokio::time::sleep(PAUSE).await,
+            result => return result.map(drop),
+        }
+    }
+}

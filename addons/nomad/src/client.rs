@@ -1,0 +1,91 @@
+use std::time::Duration;
+
+use icefield::CommandError;
+use icefield::connect::authorities_file;
+use icefield::environment::variable;
+use icefield::paint::one_line;
+use icefield::platform::OnArgs;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Method;
+use serde_json::Value;
+
+/// The largest answer, in bytes.
+const LARGEST: usize = 64 << 20;
+
+/// A connection to Nomad's HTTP API, by the variables that its own command line reads.
+pub(super) struct Nomad {
+    http: reqwest::Client,
+    pub(super) url: String,
+    pub(super) namespace: String,
+    token: Option<String>,
+}
+
+/// Returns the path of a job, with `rest` appended.
+pub(super) fn job_path(id: &str, rest: &str) -> String {
+    format!("job/{}{rest}", utf8_percent_encode(id, NON_ALPHANUMERIC).to_string().replace("%2D", "-"))
+}
+
+impl Nomad {
+    pub(super) fn connect(on: &OnArgs) -> Result<Self, CommandError> {
+        let text = |name| variable(name).map(|value| value.to_string_lossy().into_owned());
+        let url = text("NOMAD_ADDR").unwrap_or_else(|| "http://127.0.0.1:4646".into()).trim_end_matches('/').to_owned();
+        let path = variable("NOMAD_CACERT").map_or_else(authorities_file, Into::into);
+        let failed = |error: &dyn std::error::Error| {
+            CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
+        };
+        let authorities = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
+        let tls = icefield_cache::public_config(&authorities).map_err(|error| failed(&error))?;
+        // A redirect would take the token along.
+        let http = reqwest::Client::builder()
+            .use_preconfigured_tls(rustls::ClientConfig::clone(&tls))
+            .redirect(reqwest::redirect::Policy::none());
+        let http = http.timeout(Duration::from_secs(30)).build().map_err(|error| failed(&error))?;
+        let namespace = on.namespace.as_ref().map(ToString::to_string).or_else(|| text("NOMAD_NAMESPACE"));
+        Ok(Self { http, url, namespace: namespace.unwrap_or_else(|| "default".into()), token: text("NOMAD_TOKEN") })
+    }
+
+    /// Returns what is at a path below `/v1/`; `Null` if there is nothing.
+    pub(super) async fn get(&self, path: &str) -> Result<Value, CommandError> {
+        self.send(Method::GET, path, None).await
+    }
+
+    pub(super) async fn list(&self, path: &str) -> Result<Vec<Value>, CommandError> {
+        Ok(if let Value::Array(items) = self.get(path).await? { items } else { Vec::new() })
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, CommandError> {
+        self.send(Method::POST, path, Some(body)).await
+    }
+
+    pub(super) async fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CommandError> {
+        let unreachable = |error| {
+            CommandError::caused_by(format!("Nomad at {} does not answer", self.url), &error).hint("set NOMAD_ADDR")
+        };
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let namespace = utf8_percent_encode(&self.namespace, NON_ALPHANUMERIC);
+        let mut request =
+            self.http.request(method.clone(), format!("{}/v1/{path}{separator}namespace={namespace}", self.url));
+        if let Some(token) = &self.token {
+            request = request.header("X-Nomad-Token", token);
+        }
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        let (mut answer, mut bytes) = (request.send().await.map_err(unreachable)?, Vec::new());
+        while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
+            bytes.extend(chunk);
+            if bytes.len() > LARGEST {
+                return Err(CommandError::new(format!("Nomad's answer for {path} is too large")));
+            }
+        }
+        match answer.status() {
+            status if status.is_success() => serde_json::from_slice(&bytes)
+                .map_err(|error| CommandError::caused_by("Nomad's answer is not JSON", &error)),
+            status if status == 404 && method == Method::GET => Ok(Value::Null),
+            status => {
+                let reason = one_line(String::from_utf8_lossy(&bytes).chars().take(1000).collect());
+                Err(CommandError::new(format!("Nomad refuses {method} {path} with {status}")).cause(reason))
+            }
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! A spec as jobs of Nomad: one for each service and job, with one group and one main task.
+
+mod api;
+mod task;
+
+use icefield_platforms::workload::{
+    Workload, WorkloadKind, listening_ports, plain_cron, report_common, report_own_features, workloads,
+};
+use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
+use icefield_spec::{
+    Condition, Millis, Name, Probe, ResolvedSpec, Rules, Run, Service, ServiceName, Spec, Strategy, Wait,
+};
+
+pub use self::api::{Job, PeriodicConfig};
+
+/// The key of a job's `Meta` with the name of its cluster. Only jobs with it are changed or stopped.
+pub const DECLARATION: &str = "icefield_declaration";
+/// The key of a job's `Meta` with the name of its service or job.
+pub const SERVICE: &str = "icefield_service";
+
+/// The jobs of a spec.
+#[derive(Debug, Clone)]
+pub struct Jobs {
+    /// The jobs.
+    pub jobs: Vec<DeclaredJob>,
+    /// The settings that behave differently.
+    pub differences: Vec<Difference>,
+}
+
+/// A job of Nomad with its origin.
+#[derive(Debug, Clone)]
+pub struct DeclaredJob {
+    /// The name of the service or job.
+    pub name: ServiceName,
+    /// The services and jobs that must be done first.
+    pub after: Vec<ServiceName>,
+    /// The job.
+    pub job: Job,
+}
+
+impl Jobs {
+    /// Returns the path and the text of a file for each job, for `nomad job run -json`.
+    pub fn files(&self) -> Vec<(String, String)> {
+        let file = |job: &Job| (format!("{}.json", job.id), format!("{:#}\n", serde_json::json!({ "Job": job })));
+        self.jobs.iter().map(|declared| file(&declared.job)).collect()
+    }
+}
+
+/// Returns the id of the job of a service or job: `shop-web`, `shop-batch-worker`.
+pub fn job_id(cluster: &Name, name: &ServiceName) -> String {
+    format!("{cluster}-{}", name.as_str().replace('/', "-"))
+}
+
+/// Compiles a spec whose packages are stored and whose closures are built.
+///
+/// # Errors
+/// A program cannot run on Nomad.
+pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Refused> {
+    let mut writer = JobWriter { spec, packages, findings: Findings::default() };
+    report_own_features(spec, &mut writer.findings);
+    let has_quota = spec
+        .namespaces
+        .values()
+        .any(|own| own.replicas.is_some() || own.cpu.is_some() || own.memory.is_some() || !own.resources.is_empty());
+    writer.findings.differ([
+        (true, "cpu", "a core counts as 1,000 MHz"),
+        (has_quota, "namespace()", "its limits do not hold"),
+        (spec.mesh.is_some(), "mesh(), allow()", "calls are NEITHER ENCRYPTED NOR CHECKED"),
+        (spec.gateways().next().is_some(), "gateway()", "it is left out"),
+    ]);
+    let mut jobs: Vec<DeclaredJob> = workloads(spec).map(|workload| writer.job(&workload)).collect();
+    jobs.sort_by(|a, b| a.job.id.cmp(&b.job.id));
+    for same in jobs.windows(2).filter(|two| two[0].job.id == two[1].job.id) {
+        writer.findings.about(&same[1].name);
+        writer.findings.refuse("name", format!("{} would be the job {}, too", same[0].name, same[0].job.id));
+    }
+    Ok(Jobs { jobs, differences: writer.findings.finish()? })
+}
+
+/// The state of one compilation.
+struct JobWriter<'a> {
+    spec: &'a Spec,
+    packages: &'a PackageFiles,
+    findings: Findings,
+}
+
+const fn nanos(time: Millis) -> u64 {
+    time.get() * 1_000_000
+}
+
+/// Returns the attribute of nodes for a label.
+fn attribute(label: &str) -> String {
+    match label {
+        "node" => "${node.unique.name}".to_owned(),
+        _ => format!("${{meta.{label}}}"),
+    }
+}
+
+fn constraints(label: &str, condition: &Condition) -> Vec<api::Constraint> {
+    let Condition { any_of, none_of, exists, at_least, at_most } = condition;
+    let single = [
+        any_of.as_ref().map(|values| ("set_contains_any", values.join(","))),
+        exists.map(|exists| (if exists { "is_set" } else { "is_not_set" }, String::new())),
+        at_least.map(|least| (">=", least.to_string())),
+        at_most.map(|most| ("<=", most.to_string())),
+    ];
+    let all = single.into_iter().flatten().chain(none_of.iter().map(|value| ("!=", value.clone())));
+    all.map(|(operand, r_target)| api::Constraint { l_target: attribute(label), operand, r_target }).collect()
+}
+
+impl JobWriter<'_> {
+    fn job(&mut self, workload: &Workload<'_>) -> DeclaredJob {
+        let Workload { name, unit, priority, .. } = *workload;
+        self.findings.about(name);
+        report_common(workload, &mut self.findings);
+        let id = job_id(&self.spec.cluster, name);
+        let mut group = api::TaskGroup { name: name.name().into(), count: 1, ..Default::default() };
+        self.placement(workload.rules, &mut group);
+        self.ports(workload, &mut group);
+        self.tasks(workload, &mut group);
+        if unit.is_singleton() {
+            group.disconnect = Some(api::DisconnectStrategy { replace: false });
+            self.findings.differs("singleton", "it leaves a lost node only when a person stops it there");
+        }
+        let effect = "it becomes 50 more, but stays between 1 and 100; only a difference above 10 preempts";
+        self.findings.differ([(priority != 0, "priority", effect)]);
+        let (kind, periodic) = match workload.kind {
+            WorkloadKind::Service(service) => (self.service(service, &mut group), None),
+            WorkloadKind::Job(job) => {
+                self.findings.differ([
+                    (true, "job(deadline)", "a run is not ended when it is over"),
+                    (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs wait for nothing"),
+                ]);
+                let interval =
+                    nanos(job.deadline).max(nanos(job.pause) * u64::from(job.retries + 1)).max(5_000_000_000);
+                group.restart_policy =
+                    api::RestartPolicy { attempts: job.retries, interval, delay: nanos(job.pause), mode: "fail" };
+                group.reschedule_policy = Some(api::ReschedulePolicy::default());
+                let periodic = job.schedule.as_ref().map(|schedule| PeriodicConfig {
+                    enabled: true,
+                    spec_type: "cron",
+                    specs: vec![plain_cron(schedule)],
+                    time_zone: schedule.timezone.clone(),
+                    prohibit_overlap: true,
+                });
+                ("batch", periodic)
+            }
+        };
+        let job = Job {
+            name: id.clone(),
+            id,
+            r#type: kind,
+            priority: (50 + priority).clamp(1, 100),
+            datacenters: vec!["*"],
+            meta: [(DECLARATION, self.spec.cluster.to_string()), (SERVICE, name.to_string())].into(),
+            periodic,
+            task_groups: vec![group],
+        };
+        DeclaredJob {
+            name: name.clone(),
+            after: workload.after.iter().map(|after| after.name().clone()).collect(),
+            job,
+        }
+    }
+
+    /// Sets the count, the restarts and the updates. Returns the kind of job.
+    fn service(&mut self, service: &Service, group: &mut api::TaskGroup) -> &'static str {
+        let (update, restart) = (&service.update, &service.unit.restart);
+        let delay = nanos(restart.pause).max(1_000_000_000);
+        let attempts = restart.attempts.unwrap_or(10);
+        let mode = if restart.attempts.is_some() { "fail" } else { "delay" };
+        let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_pause)).max(5_000_000_000);
+        group.restart_policy = api::RestartPolicy { attempts, interval, delay, mode };
+        self.findings.differ([
+            (!restart.is_default(), "restart", "the pause does not grow, and a replica that gives up is placed anew"),
+            (service.autoscale.is_some(), "replicas = auto()", "the least number runs"),
+            (service.metrics.is_some(), "metrics", "nothing reads them"),
+            (service.daemon, "update", "Nomad's own settings for system jobs count"),
+            (update.max_surge > 0, "max_surge", "old replicas end before new ones start"),
+        ]);
+        if service.daemon {
+            return "system";
+        }
+        group.count = service.replicas;
+        let (canary, wait) = match update.kind {
+            Strategy::Rolling => (0, None),
+            Strategy::Canary { share, wait } => (share.of(service.replicas), Some(wait)),
+            Strategy::BlueGreen { wait, .. } => {
+                self.findings
+                    .differs("blue_green()", "new replicas get requests before the switch, and no old ones are kept");
+                (service.replicas, Some(wait))
+            }
+        };
+        let hold = match wait {
+            Some(Wait::Hold(hold)) => hold,
+            _ => Millis::new(0),
+        };
+        self.findings.differ([(hold.get() > 0, "hold", "every new replica must be healthy for that long")]);
+        let min_healthy_time = nanos(update.healthy_for + hold);
+        let healthy_deadline = nanos(update.deadline + hold).max(min_healthy_time + 1_000_000_000);
+        group.update = Some(api::UpdateStrategy {
+            max_parallel: update.max_unavailable.max(1),
+            health_check: if group.services.iter().any(|own| !own.checks.is_empty()) {
+                "checks"
+            } else {
+                "task_states"
+            },
+            min_healthy_time,
+            healthy_deadline,
+            progress_deadline: healthy_deadline + 1_000_000_000,
+            canary,
+            auto_revert: update.rollback,
+            auto_promote: canary > 0 && wait != Some(Wait::Confirm),
+        });
+        "service"
+    }
+
+    fn placement(&mut self, rules: &Rules, group: &mut api::TaskGroup) {
+        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost, gang } =
+            rules;
+        group.constraints = require.iter().flat_map(|(label, condition)| constraints(label, condition)).collect();
+        group.affinities.extend(prefer.iter().filter(|rule| rule.weight != 0).map(|rule| api::Affinity {
+            l_target: attribute(&rule.label),
+            operand: "=",
+            r_target: rule.value.clone(),
+            weight: rule.weight,
+        }));
+        for (position, rule) in spread.iter().enumerate() {
+            let weight = rule.weight.unwrap_or(100 >> position.min(6)).clamp(1, 100);
+            group.spreads.push(api::Spread { attribute: attribute(&rule.label), weight });
+            group.constraints.extend(rule.max.map(|max| api::Constraint {
+                l_target: attribute(&rule.label),
+                operand: "distinct_property",
+                r_target: max.to_string(),
+            }));
+        }
+        let is_limited = spread.iter().any(|rule| rule.max_skew.is_some() || rule.min_domains.is_some());
+        self.findings.differ([
+            (!require.is_empty() || !prefer.is_empty(), "require, prefer", "labels are the meta of Nomad's clients"),
+            (require.contains_key(icefield_spec::CLOCK_LABEL), "require clock", "nothing sets meta.clock-error-ns"),
+            (is_limited, "spread(max_skew, min_domains)", "they are only wishes"),
+            (!keep_with.is_empty() || !keep_from.is_empty(), "keep_with, keep_from", "they DO NOT HOLD"),
+            (!tolerate.is_empty(), "tolerate", "nodes have no taints"),
+            (*layout != Default::default(), "layout", "the cluster's scheduler algorithm counts"),
+            (!talks_to.is_empty(), "talks_to", "it has no effect"),
+            (move_cost.is_some(), "move_cost", "it has no effect"),
+            (*gang, "gang", "allocations are placed one by one"),
+        ]);
+    }
+
+    /// Asks for the ports, and registers each as a service with the health check that is for it.
+    fn ports(&mut self, workload: &Workload<'_>, group: &mut api::TaskGroup) {
+        let unit = workload.unit;
+        let inner = has_own_network(&unit.run).then(|| listening_ports(unit));
+        let mut network = api::NetworkResource::default();
+        for (name, port) in &unit.ports {
+            let to = inner.as_ref().map_or(0, |inner| inner[name]);
+            let asked = api::Port { label: port_label(name), value: port.number().unwrap_or(0), to };
+            if asked.value == 0 { &mut network.dynamic_ports } else { &mut network.reserved_ports }.push(asked);
+            let health = unit.health.iter().filter(|health| health.probe.port() == Some(name));
+            let checks = health.map(|health| self.check(health)).collect();
+            let registered = self.registered(workload.name, name);
+            group.services.push(api::Service {
+                name: registered,
+                provider: "nomad",
+                port_label: port_label(name),
+                checks,
+            });
+        }
+        if !unit.ports.is_empty() {
+            group.networks.push(network);
+            group.shutdown_delay = nanos(unit.drain);
+        }
+        let is_command = unit.health.as_ref().is_some_and(|health| health.probe.port().is_none());
+        self.findings.differ([(is_command, "command()", "without Consul, a running process is healthy")]);
+    }
+
+    /// Returns the name under which a port of a service is registered.
+    fn registered(&mut self, service: &ServiceName, port: &Name) -> String {
+        let name = format!("{}-{port}", job_id(&self.spec.cluster, service));
+        if name.len() > Name::MAX_LEN {
+            self.findings.refuse("name", format!("{name} has more than 63 characters"));
+        }
+        name
+    }
+
+    fn check(&mut self, health: &icefield_spec::Health) -> api::ServiceCheck {
+        let check = api::ServiceCheck {
+            r#type: "tcp",
+            interval: nanos(health.interval).max(1_000_000_000),
+            timeout: nanos(health.timeout).max(1_000_000_000),
+            check_restart: api::CheckRestart { limit: health.threshold, grace: nanos(health.grace) },
+            ..Default::default()
+        };
+        self.findings.differ([(
+            matches!(health.probe, Probe::Grpc { .. }),
+            "grpc()",
+            "only the connection is checked",
+        )]);
+        let Probe::Http { path, http, .. } = &health.probe else { return check };
+        let looks_closer = !http.status.is_empty() || http.contains.is_some();
+        self.findings.differ([(looks_closer, "http(status, contains)", "every status below 400 is healthy")]);
+        api::ServiceCheck {
+            r#type: "http",
+            path: path.clone(),
+            protocol: if http.tls.is_some() { "https" } else { "http" },
+            method: http.method.as_str(),
+            header: http.headers.iter().map(|(name, value)| (name.clone(), [value.clone()])).collect(),
+            tls_skip_verify: http.tls == Some(icefield_spec::CheckTls::Unverified),
+            ..check
+        }
+    }
+}
+
+fn has_own_network(run: &Run) -> bool {
+    matches!(run, Run::Container(container) if !container.host_network)
+}
+
+/// Returns the label of a port, which becomes part of the names of variables.
+fn port_label(port: &Name) -> String {
+    port.as_str().replace('-', "_")
+}

@@ -1,0 +1,324 @@
+//! The task of a job: its driver, variables and files.
+
+use std::collections::BTreeMap;
+
+use icefield_platforms::workload::{
+    Folders, ReplicaFacts, Variables, Workload, closure, listening_ports, render_for_all,
+};
+use icefield_spec::template::{Peer, TemplateData};
+use icefield_spec::{Container, ContainerMount, FileContent, Image, Name, Package, ReplicaIndex, Revision, Run, Unit};
+use serde_json::{Value, json};
+
+use super::{JobWriter, api, has_own_network, job_id, nanos, port_label};
+
+/// The folders of a task, as the drivers `docker` and `exec` show them.
+const FOLDERS: Folders =
+    Folders { endpoints: "/local/endpoints", package: "/local/package", volumes: "/volumes", files: "/local/files" };
+
+/// Returns a template with Nomad's own delimiters.
+fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str) -> api::Template {
+    let (left_delim, right_delim, perms) = ("{{".into(), "}}".into(), "0644".into());
+    api::Template { dest_path, embedded_tmpl, left_delim, right_delim, perms, change_mode, envvars: false }
+}
+
+/// Returns a template that gives `text` as it is, because its delimiter is not in the text.
+fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
+    let mark = Revision::of(text).short();
+    let (left_delim, right_delim) = (format!("<{mark}"), format!("{mark}>"));
+    // Nomad refuses an empty template.
+    let text = if text.is_empty() { format!("{left_delim} \"\" {right_delim}") } else { text.to_owned() };
+    api::Template { left_delim, right_delim, perms: format!("{mode:04o}"), ..template(dest_path, text, "restart") }
+}
+
+fn bind(source: &str, target: &str, is_read_only: bool) -> Value {
+    json!({ "type": "bind", "source": source, "target": target, "readonly": is_read_only })
+}
+
+impl JobWriter<'_> {
+    pub(super) fn tasks(&mut self, workload: &Workload<'_>, group: &mut api::TaskGroup) {
+        let unit = workload.unit;
+        let resources = api::Resources {
+            cpu: unit.cpu.millis().max(1),
+            memory_mb: unit.memory.get().div_ceil(1 << 20).max(10),
+            devices: Vec::new(),
+        };
+        let mut task = api::Task {
+            name: workload.name.name().into(),
+            user: unit.user.as_ref().map(ToString::to_string).unwrap_or_default(),
+            resources,
+            kill_timeout: nanos(unit.stop_grace),
+            // The driver `exec` would send SIGINT.
+            kill_signal: unit.stop.as_ref().map_or("SIGTERM", |stop| stop.signal.name()),
+            ..Default::default()
+        };
+        for (name, amount) in &unit.resources {
+            self.findings.differs("resources", format!("a device plugin must offer {name}"));
+            task.resources.devices.push(api::RequestedDevice { name: name.clone(), count: amount.get() });
+        }
+        let [(given, data), (_, other_data)] =
+            [0, 1].map(|index| workload.surroundings(self.spec, &FOLDERS, &self.facts(workload, index)));
+        let variables = self.environment(workload, given, &mut task);
+        self.files(workload, [&data, &other_data], &mut task);
+        group.tasks.extend(self.program(unit, &variables, &mut task));
+        if let Some((architecture, _)) = closure(&unit.run, &mut self.findings) {
+            let (l_target, r_target) = ("${attr.cpu.arch}".into(), architecture.into());
+            group.constraints.push(api::Constraint { l_target, operand: "=", r_target });
+            let store = api::VolumeRequest {
+                name: "nix".into(),
+                r#type: "host",
+                source: "nix".into(),
+                read_only: true,
+                sticky: false,
+            };
+            group.volumes.insert("nix".into(), store);
+        }
+        for (name, volume) in &unit.volumes {
+            let source = format!("{}-{name}", job_id(&self.spec.cluster, workload.name));
+            self.findings.differs("volumes", format!("make the dynamic host volume {source}, one for each replica"));
+            let request = api::VolumeRequest {
+                name: name.to_string(),
+                r#type: "host",
+                source,
+                read_only: false,
+                sticky: volume.source.is_host(),
+            };
+            group.volumes.insert(name.to_string(), request);
+            let mounts = workload.mount_points(name, &FOLDERS).into_iter();
+            task.volume_mounts
+                .extend(mounts.map(|destination| api::VolumeMount { volume: name.to_string(), destination }));
+        }
+        group.tasks.push(task);
+    }
+
+    /// Returns the facts of a made-up replica. All that Nomad decides differs with `index`.
+    fn facts(&self, workload: &Workload<'_>, index: u16) -> ReplicaFacts {
+        let node = Name::new(&format!("node-{index}")).unwrap_or_else(|_| self.spec.cluster.clone());
+        let (is_inside, address) = (has_own_network(&workload.unit.run), ["10.0.0.1", "10.0.0.2"][usize::from(index)]);
+        let on_node = |unit: &Unit| -> BTreeMap<Name, u16> {
+            unit.ports.iter().map(|(name, port)| (name.clone(), port.number().unwrap_or(20_000 + index))).collect()
+        };
+        let peers = workload.unit.peers().into_iter().filter_map(|written| {
+            let ports = on_node(&self.spec.services[workload.peer(self.spec, &written)?].unit);
+            Some((written, vec![Peer { index: ReplicaIndex::MIN, node: node.clone(), address: address.into(), ports }]))
+        });
+        ReplicaFacts {
+            peers: peers.collect(),
+            index: ReplicaIndex::new(index.into()),
+            node: node.clone(),
+            address: if is_inside { "0.0.0.0" } else { address },
+            ports: if is_inside { listening_ports(workload.unit) } else { on_node(workload.unit) },
+        }
+    }
+
+    fn environment(
+        &mut self,
+        workload: &Workload<'_>,
+        given: BTreeMap<String, String>,
+        task: &mut api::Task,
+    ) -> Variables {
+        let unit = workload.unit;
+        let mut variables = Variables { values: given, escape: |text| text.replace("${", "$${") };
+        let mut set = |name: &str, value: String| variables.values.insert(name.to_owned(), value);
+        set("ICEFIELD_INDEX", "${NOMAD_ALLOC_INDEX}".into());
+        set("ICEFIELD_NODE", "${node.unique.name}".into());
+        set("ICEFIELD_REVISION", unit.revision().to_string());
+        if !has_own_network(&unit.run) {
+            set("ICEFIELD_ADDRESS", "${attr.unique.network.ip-address}".into());
+        }
+        for label in unit.ports.keys().map(port_label) {
+            set(&format!("PORT_{}", label.to_uppercase()), format!("${{NOMAD_PORT_{label}}}"));
+        }
+        // A template defines these variables when the task starts.
+        let mut late = BTreeMap::new();
+        for written in &unit.uses {
+            let Some(name) = workload.peer(self.spec, written) else { continue };
+            let ports = &self.spec.services[name].unit.ports;
+            let Some(port) = ports.get_key_value("http").or(ports.iter().next()).map(|(port, _)| port) else {
+                continue;
+            };
+            let effect =
+                "endpoints have only the port http or the first one, also of unhealthy replicas; …_HOST is one replica";
+            self.findings.differs("uses", effect);
+            let registered = self.registered(name, port);
+            let entry = format!(
+                r#"{{"index":{{{{$i}}}},"node":"nomad","address":"{{{{$s.Address}}}}","ports":{{"{port}":{{{{$s.Port}}}}}}}}"#
+            );
+            let list = format!(
+                r#"[{{{{range $i, $s := nomadService "{registered}"}}}}{{{{if $i}}}},{{{{end}}}}{entry}{{{{end}}}}]"#
+            );
+            task.templates.push(template(format!("local/endpoints/{}.json", written.file_name()), list, "noop"));
+            let host = format!("{}_HOST", written.as_str().replace(['-', '/'], "_").to_uppercase());
+            let one = format!(
+                r#"{{{{range nomadService 1 (env "NOMAD_ALLOC_ID") "{registered}"}}}}{{{{.Address}}}}{{{{end}}}}"#
+            );
+            late.extend((!unit.env.contains_key(&host)).then_some((host, one)));
+        }
+        variables.values.extend(late.keys().map(|name| (name.clone(), format!("${{{name}}}"))));
+        variables.add_declared(unit);
+        for (name, secret) in &unit.secret_env {
+            late.insert(name.clone(), self.secret(workload, secret, " | toJSON"));
+            variables.values.insert(name.clone(), format!("${{{name}}}"));
+        }
+        task.env.extend(variables.values.clone().into_iter().filter(|(name, _)| !late.contains_key(name)));
+        if !late.is_empty() {
+            let lines = late.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+            task.templates.push(api::Template { envvars: true, ..template("secrets/env".into(), lines, "restart") });
+        }
+        variables
+    }
+
+    /// Returns the template for a secret. Every job may read the Nomad variable with its own name.
+    fn secret(&mut self, workload: &Workload<'_>, secret: &Name, filter: &str) -> String {
+        let path = format!("nomad/jobs/{}", job_id(&self.spec.cluster, workload.name));
+        self.findings.differs("secret()", format!("it waits for `nomad var put {path} {secret}=…`"));
+        format!(r#"{{{{with nomadVar "{path}"}}}}{{{{(index . "{secret}").Value{filter}}}}}{{{{end}}}}"#)
+    }
+
+    fn files(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], task: &mut api::Task) {
+        for (path, file) in &workload.unit.files {
+            let own = format!("local/files/{}", path.trim_start_matches('/'));
+            if path.starts_with('/') {
+                add_mount(task, bind(&own, path, true));
+            }
+            task.templates.push(match &file.content {
+                FileContent::Text { text } => literal(own, text, file.mode.bits()),
+                FileContent::Template { template } => {
+                    literal(own, &render_for_all(path, template, data, &mut self.findings), file.mode.bits())
+                }
+                FileContent::Secret { secret } => template(own, self.secret(workload, secret, ""), "restart"),
+            });
+        }
+    }
+
+    fn package(&mut self, package: &Package, folder: &str, task: &mut api::Task) {
+        for file in Workload::files(package, self.packages, &mut self.findings) {
+            let Ok(text) = std::str::from_utf8(&file.bytes) else {
+                return self
+                    .findings
+                    .refuse("folder()", format!("a job can carry only text, which {} is not", file.path));
+            };
+            task.templates.push(literal(
+                format!("{folder}/{}", file.path),
+                text,
+                if file.is_executable { 0o755 } else { 0o644 },
+            ));
+        }
+    }
+
+    /// Sets the driver and its settings. Returns a task that must run before.
+    fn program(&mut self, unit: &Unit, variables: &Variables, task: &mut api::Task) -> Option<api::Task> {
+        let process = &unit.process;
+        self.findings.differ([
+            (process.group.is_some() || !process.groups.is_empty(), "group, groups", "those of the user count"),
+            (!process.limits.is_empty(), "limits", "those of the driver count"),
+            (
+                process.read_only_root && !matches!(unit.run, Run::Container(_)),
+                "read_only_root",
+                "it can write to its chroot",
+            ),
+            (
+                unit.stop.as_ref().is_some_and(|stop| stop.to == icefield_spec::StopTarget::All),
+                "stop",
+                "only the main process gets the signal",
+            ),
+        ]);
+        task.config.extend(process.workdir.as_ref().map(|workdir| {
+            let path = variables.expand(workdir);
+            ("work_dir", if path.starts_with('/') { path } else { "/local".into() }.into())
+        }));
+        if !process.capabilities.is_empty() {
+            task.config.insert("cap_add", process.capabilities.iter().map(|own| own.name().to_lowercase()).collect());
+        }
+        let mut words: Vec<String> = unit.run.command().iter().map(|word| variables.expand(word)).collect();
+        let mut before = None;
+        task.driver = "exec";
+        match &unit.run {
+            Run::Container(container) => {
+                self.container(unit, container, variables, task);
+                return None;
+            }
+            Run::Exec { .. } => self.findings.differs("exec()", "it sees only the folders of the client's chroot_env"),
+            Run::Package { package, .. } => {
+                self.package(package, "local/package", task);
+                task.config.entry("work_dir").or_insert(FOLDERS.package.into());
+                let program = words.first_mut()?;
+                let places = [
+                    format!("local/package/{}", program.trim_start_matches("./")),
+                    format!("local/package/bin/{program}"),
+                ];
+                if let Some(own) = places.iter().find(|path| task.templates.iter().any(|file| file.dest_path == **path))
+                {
+                    *program = format!("/{own}");
+                }
+            }
+            Run::Nix { .. } => {
+                let (_, path) = closure(&unit.run, &mut self.findings)?;
+                self.findings
+                    .differs("nix()", "clients need Nix, the driver raw_exec, and a read-only host volume nix at /nix");
+                if let Some(program) = words.first_mut().filter(|program| !program.starts_with('/')) {
+                    *program = format!("{path}/{}{program}", if program.contains('/') { "" } else { "bin/" });
+                }
+                task.volume_mounts.push(api::VolumeMount { volume: "nix".into(), destination: "/nix".into() });
+                before = Some(api::Task {
+                    name: "nix-store-realise".into(),
+                    driver: "raw_exec",
+                    config: [("command", "nix-store".into()), ("args", json!(["--realise", path]))].into(),
+                    resources: api::Resources { cpu: 100, memory_mb: 256, devices: Vec::new() },
+                    lifecycle: Some(api::TaskLifecycle { hook: "prestart" }),
+                    ..Default::default()
+                });
+            }
+            _ => self.findings.refuse("nixos(), microvm()", "Nomad has no driver for them"),
+        }
+        let (command, args) = words.split_first()?;
+        task.config.extend([("command", json!(command)), ("args", json!(args))]);
+        before
+    }
+
+    fn container(&mut self, unit: &Unit, container: &Container, variables: &Variables, task: &mut api::Task) {
+        let expand = |words: &[String]| words.iter().map(|word| variables.expand(word)).collect::<Value>();
+        let Image::Registry(image) = &container.image else {
+            return self
+                .findings
+                .refuse("image", "clients get images only from registries; push it to one, and name it there");
+        };
+        self.findings.differ([
+            (container.credentials.is_some(), "credentials", "the logins of the clients' Docker count"),
+            (container.vm.is_some(), "isolation = \"vm\"", "Docker needs Kata Containers as the runtime kata"),
+        ]);
+        (task.driver, task.user) = ("docker", container.user.clone().unwrap_or_default());
+        let devices = container.devices.iter().map(|path| json!({ "host_path": path, "container_path": path }));
+        let settings = [
+            Some(("image", json!(image))),
+            Some(("args", expand(&container.command))),
+            container.entrypoint.as_deref().map(|words| ("entrypoint", expand(words))),
+            Some(match container.host_network {
+                true => ("network_mode", json!("host")),
+                false => ("ports", unit.ports.keys().map(port_label).collect()),
+            }),
+            container.init.then_some(("init", Value::Bool(true))),
+            unit.process.read_only_root.then_some(("readonly_rootfs", Value::Bool(true))),
+            container.vm.as_ref().map(|_| ("runtime", json!("kata"))),
+            (!container.devices.is_empty()).then(|| ("devices", devices.collect())),
+        ];
+        task.config.extend(settings.into_iter().flatten());
+        container.tmpfs.iter().for_each(|path| add_mount(task, json!({ "type": "tmpfs", "target": path })));
+        for (number, (path, mount)) in container.mounts.iter().enumerate() {
+            match mount {
+                ContainerMount::Volume { .. } => {}
+                ContainerMount::Package { package } => {
+                    let folder = format!("local/folder-{number}");
+                    self.package(package, &folder, task);
+                    add_mount(task, bind(&folder, path, true));
+                }
+                ContainerMount::Node { path: source, writable } => add_mount(task, bind(source, path, !writable)),
+            }
+        }
+    }
+}
+
+fn add_mount(task: &mut api::Task, mount: Value) {
+    if let Value::Array(mounts) = task.config.entry("mount").or_insert(json!([])) {
+        mounts.push(mount);
+    }
+}

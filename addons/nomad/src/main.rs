@@ -1,0 +1,5 @@
+//! The `icefield-nomad` program.
+
+fn main() -> std::process::ExitCode {
+    icefield_nomad::main()
+}

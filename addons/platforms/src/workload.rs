@@ -1,0 +1,319 @@
+//! Services and jobs as all platforms see them: their ports, variables and files.
+
+use std::collections::BTreeMap;
+
+use icefield_spec::template::{self, Peer, TemplateData};
+use icefield_spec::{
+    ContainerMount, Dependency, Job, Machine, Name, Package, Piece, ReplicaContext, ReplicaIndex, Revision, Rules, Run,
+    Service, ServiceName, ServiceRef, Spec, StorePath, Unit, pieces, replica_variables,
+};
+
+use crate::difference::Findings;
+
+/// A file of a package.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PackageFile {
+    /// The path within the package.
+    pub path: String,
+    /// The content.
+    pub bytes: Vec<u8>,
+    /// True if it is a program.
+    pub is_executable: bool,
+}
+
+/// The files of packages, sorted by path. A package that is too large to travel in a manifest is absent.
+pub type PackageFiles = BTreeMap<StorePath, Vec<PackageFile>>;
+
+impl PackageFile {
+    /// The most bytes of one package. A ConfigMap holds 1 MiB, and its names count too.
+    pub const MAX_TOTAL: u64 = 900 << 10;
+}
+
+/// A service or a job.
+#[derive(Clone, Copy)]
+pub struct Workload<'a> {
+    /// The name, with its namespace.
+    pub name: &'a ServiceName,
+    /// The program, its environment and its resources.
+    pub unit: &'a Unit,
+    /// The placement rules.
+    pub rules: &'a Rules,
+    /// The scheduling priority; higher wins.
+    pub priority: i32,
+    /// The workloads that it waits for.
+    pub after: &'a [Dependency],
+    /// The whole service or job.
+    pub kind: WorkloadKind<'a>,
+}
+
+/// The declaration of a [`Workload`].
+#[derive(Clone, Copy)]
+pub enum WorkloadKind<'a> {
+    /// A service.
+    Service(&'a Service),
+    /// A job.
+    Job(&'a Job),
+}
+
+/// Returns the services and jobs that have a program of their own, which gateways and the mesh do not.
+pub fn workloads(spec: &Spec) -> impl Iterator<Item = Workload<'_>> {
+    let services = spec.services.iter().filter(|(_, service)| !service.unit.run.is_proxy()).map(|(name, service)| {
+        let Service { unit, rules, priority, after, .. } = service;
+        Workload { name, unit, rules, priority: *priority, after, kind: WorkloadKind::Service(service) }
+    });
+    services.chain(spec.jobs.iter().map(|(name, job)| {
+        let Job { unit, rules, priority, after, .. } = job;
+        Workload { name, unit, rules, priority: *priority, after, kind: WorkloadKind::Job(job) }
+    }))
+}
+
+/// Returns the numbers that a program with a network of its own listens on. That of a dynamic port follows from its name, so
+/// that declaring another port changes none of the others.
+pub fn listening_ports(unit: &Unit) -> BTreeMap<Name, u16> {
+    let published = |name| match &unit.run {
+        Run::Container(container) => container.publish.get(name).copied(),
+        _ => None,
+    };
+    let declared =
+        unit.ports.iter().filter_map(|(name, port)| Some((name.clone(), published(name).or(port.number())?)));
+    let mut ports: BTreeMap<Name, u16> = declared.collect();
+    for name in unit.ports.keys() {
+        if ports.contains_key(name) {
+            continue;
+        }
+        let hash = name.as_str().bytes().fold(0, |hash, byte| (hash * 31 + u32::from(byte)) % 10_000);
+        let first = if name == "http" { 8080 } else { 20_000 + hash as u16 };
+        let is_taken = |number: &u16| {
+            ports.values().any(|own| own == number) || unit.ports.values().any(|port| port.number() == Some(*number))
+        };
+        let number = (first..=u16::MAX).find(|number| !is_taken(number)).unwrap_or(first);
+        ports.insert(name.clone(), number);
+    }
+    ports
+}
+
+/// The folders of a replica.
+pub struct Folders {
+    /// The directory with a JSON file for each used service.
+    pub endpoints: &'static str,
+    /// The directory with the unpacked package.
+    pub package: &'static str,
+    /// The parent directory of volumes.
+    pub volumes: &'static str,
+    /// The directory of declared files with relative paths.
+    pub files: &'static str,
+}
+
+/// The variables of a replica, in the notation of a platform.
+pub struct Variables {
+    /// The values, in which the platform may still have to replace references.
+    pub values: BTreeMap<String, String>,
+    /// The function that keeps the platform from seeing references in a text.
+    pub escape: fn(&str) -> String,
+}
+
+impl Variables {
+    /// Replaces the references in an argument or a value. Validation has made sure that all are known.
+    pub fn expand(&self, text: &str) -> String {
+        let Ok(pieces) = pieces(text) else { return (self.escape)(text) };
+        let (mut result, mut literal) = (String::new(), String::new());
+        for piece in pieces {
+            match piece {
+                // An escape may depend on the next character, which may be in the next piece.
+                Piece::Text(text) => literal += text,
+                Piece::Variable(name) => {
+                    result += &(self.escape)(&std::mem::take(&mut literal));
+                    result += self.values.get(name).map_or("", String::as_str);
+                }
+            }
+        }
+        result + &(self.escape)(&literal)
+    }
+
+    /// Adds the variables that a unit declares, which may refer to those that are here already.
+    pub fn add_declared(&mut self, unit: &Unit) {
+        let declared: Vec<_> = unit.env.iter().map(|(name, value)| (name.clone(), self.expand(value))).collect();
+        self.values.extend(declared);
+    }
+}
+
+/// The facts about a replica that differ from one to the next, or between platforms.
+pub struct ReplicaFacts {
+    /// The index within its service.
+    pub index: ReplicaIndex,
+    /// The node that it runs on.
+    pub node: Name,
+    /// The address at which others reach it.
+    pub address: &'static str,
+    /// The port numbers by name.
+    pub ports: BTreeMap<Name, u16>,
+    /// The replicas of each used service.
+    pub peers: BTreeMap<ServiceRef, Vec<Peer>>,
+}
+
+impl Workload<'_> {
+    /// Returns the full name of a service that the unit names.
+    pub fn peer<'s>(&self, spec: &'s Spec, written: &ServiceRef) -> Option<&'s ServiceName> {
+        let nearest = written.literal().in_namespace(self.namespace().as_ref());
+        // The search through all services is slow, and most services use those of their own namespace.
+        match spec.services.get_key_value(&nearest) {
+            Some((name, _)) if written.literal().namespace().is_none() => Some(name),
+            _ => spec.find_service(written, self.name.namespace()).ok(),
+        }
+    }
+
+    fn namespace(&self) -> Option<Name> {
+        self.name.namespace().and_then(|namespace| namespace.parse().ok())
+    }
+
+    /// Returns the variables that Icefield gives to a replica, and the data for its templates. In both, the host of each used
+    /// service is the address of its first peer.
+    pub fn surroundings(
+        &self,
+        spec: &Spec,
+        folders: &Folders,
+        facts: &ReplicaFacts,
+    ) -> (BTreeMap<String, String>, TemplateData) {
+        let context = ReplicaContext {
+            cluster: &spec.cluster,
+            service: self.name,
+            uses: &BTreeMap::new(),
+            index: facts.index,
+            node: &facts.node,
+            address: facts.address,
+            revision: &Revision::of(&facts.index),
+            ports: &facts.ports,
+            endpoints: folders.endpoints,
+            package: matches!(self.unit.run, Run::Package { .. }).then_some(folders.package),
+            volumes: folders.volumes,
+            files: folders.files,
+            credentials: None,
+        };
+        let bare = Unit { env: BTreeMap::new(), ..self.unit.clone() };
+        let mut given = replica_variables(&bare, &context).unwrap_or_default();
+        for (used, peers) in &facts.peers {
+            let host = used.literal().host_name(spec.cluster.as_str());
+            for value in given.values_mut().filter(|value| **value == host) {
+                *value = peers.first().map(|peer| peer.address.clone()).unwrap_or_default();
+            }
+        }
+        let mut all = Variables { values: given.clone(), escape: str::to_owned };
+        all.add_declared(self.unit);
+        let data =
+            TemplateData { endpoints: facts.peers.clone(), ..TemplateData::of(self.unit, &context, &all.values) };
+        (given, data)
+    }
+
+    /// Returns the files of a package, or refuses it.
+    pub fn files<'f>(package: &Package, all: &'f PackageFiles, findings: &mut Findings) -> &'f [PackageFile] {
+        let files = package.stored().and_then(|path| all.get(path));
+        if files.is_none() {
+            let size = PackageFile::MAX_TOTAL >> 10;
+            findings.refuse(
+                "folder()",
+                format!("only plain files of {size} KiB together can be sent; put them in an image"),
+            );
+        }
+        files.map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the paths at which a volume is mounted.
+    pub fn mount_points(&self, volume: &Name, folders: &Folders) -> Vec<String> {
+        let usual = format!("{}/{volume}", folders.volumes);
+        let Run::Container(container) = &self.unit.run else { return vec![usual] };
+        let is_this = |mount: &ContainerMount| matches!(mount, ContainerMount::Volume { volume: own } if own == volume);
+        let declared = container.mounts.iter().filter(|(_, mount)| is_this(mount)).map(|(path, _)| path.clone());
+        declared.chain((!container.mounts.contains_key(&usual)).then_some(usual)).collect()
+    }
+}
+
+/// Renders a template once for all replicas. Refuses it unless two replicas that differ as much as they can get the same text.
+pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings: &mut Findings) -> String {
+    let references = template::references(text).unwrap_or_default();
+    let reason = match data.map(|data| template::render(text, data)) {
+        _ if references.iter().any(|reference| matches!(reference, template::Reference::Secret(_))) => {
+            "has a secret, whose value is not known here; give the secret as a variable or as a file of its own".into()
+        }
+        [Ok(first), Ok(second)] if first == second => return first,
+        [Ok(_), Ok(_)] => "differs from replica to replica, but all get one text; use variables instead".into(),
+        [Err(error), _] | [_, Err(error)] => format!("cannot be rendered: {}", error.message),
+    };
+    findings.refuse("template()", format!("{path} {reason}"));
+    String::new()
+}
+
+/// Returns the closure that all replicas run, with the name of its processor in Go, which both platforms use.
+pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static str, &'r StorePath)> {
+    let closures = run.closures()?;
+    let Some((system, path)) = closures.get_key_value(Machine::DEFAULT_SYSTEM).or(closures.iter().next()) else {
+        findings.refuse("nix()", "it is not built");
+        return None;
+    };
+    findings.differ([(closures.len() > 1, "nix()", &format!("it runs only on nodes of {system}"))]);
+    Some((if system.starts_with("aarch64") { "arm64" } else { "amd64" }, path))
+}
+
+/// Reports the settings of the whole spec that only Icefield's own servers and agents carry out.
+pub fn report_own_features(spec: &Spec, findings: &mut Findings) {
+    // Without `..`, so that a new setting does not compile until it has a place here.
+    let Spec {
+        schema: _,
+        cluster: _,
+        lease,
+        bases,
+        nodes,
+        pools,
+        namespaces: _,
+        policy,
+        services: _,
+        jobs: _,
+        log_sinks,
+        push,
+        telemetry,
+        mesh: _,
+        declared_by: _,
+    } = spec;
+    findings.about("");
+    findings.differ([
+        (
+            !nodes.is_empty() || !pools.is_empty(),
+            "node(), pool()",
+            "the platform's own nodes are used, with their labels",
+        ),
+        (!bases.is_empty(), "base()", "the systems of nodes are not changed"),
+        (lease.is_some(), "lease", "the platform decides when a node is lost"),
+        (*policy != Default::default(), "placement()", "it has no effect"),
+        (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),
+        (push.is_some(), "push()", "it has no effect"),
+        (telemetry.is_some(), "telemetry()", "nothing is exported, and no alerts are sent"),
+    ]);
+}
+
+/// Reports the settings of a service or job that neither Kubernetes nor Nomad has.
+pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
+    let Unit { process, autosize, files, .. } = workload.unit;
+    findings.differ([
+        (autosize.is_some(), "cpu = auto(), memory = auto()", "replicas keep the size that they start with"),
+        (process.umask.is_some(), "umask", "that of the image counts"),
+        (process.nice > 0, "nice", "it has no effect"),
+        (files.values().any(|file| file.reload.is_some()), "reload", "a changed file replaces the replicas"),
+    ]);
+    if let WorkloadKind::Service(service) = workload.kind {
+        let has_objectives = service.deadline.is_some() || !service.objectives.is_empty();
+        findings.differ([
+            (has_objectives, "deadline, slo()", "nothing is measured; `compile --target prometheus` writes rules"),
+            (service.named_volume.is_some(), "volume(name)", "the data belongs to the name of the service"),
+            (service.update.traffic.is_some(), "canary(traffic)", "a canary gets as many requests as other replicas"),
+        ]);
+    }
+}
+
+/// Writes a schedule with plain numbers, because programs differ in the ranges and names that they understand.
+pub fn plain_cron(schedule: &icefield_spec::Schedule) -> String {
+    let Ok(fields) = schedule.timetable().map(|timetable| timetable.fields()) else { return schedule.cron.clone() };
+    let field = |values: Vec<u16>| match values.as_slice() {
+        [] => "*".to_owned(),
+        values => values.iter().map(u16::to_string).collect::<Vec<_>>().join(","),
+    };
+    [fields.minutes, fields.hours, fields.days, fields.months, fields.weekdays].map(field).join(" ")
+}

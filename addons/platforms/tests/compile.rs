@@ -1,0 +1,172 @@
+//! The output for a declaration with nearly everything, and properties over many others.
+
+use std::collections::BTreeMap;
+
+use icefield_kubernetes::manifests::{self, IstioMode, Manifests, Object, Options};
+use icefield_lang::{FolderLoader, Limits, evaluate};
+use icefield_platforms::{PackageFile, PackageFiles, Refused, summary};
+use icefield_spec::{Allow, Package, Permission, ResolvedSpec, ServiceName, Spec, StorePath};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+fn stored() -> StorePath {
+    format!("{}/{}-package", StorePath::PACKAGES, "0".repeat(32)).parse().unwrap()
+}
+
+fn packages() -> PackageFiles {
+    [(stored(), vec![PackageFile { path: "bin/run".into(), bytes: b"echo {{ hello }}\n".into(), is_executable: true }])]
+        .into()
+}
+
+fn spec(text: &str) -> Spec {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("icefield.star"), text).unwrap();
+    let evaluation =
+        evaluate("icefield.star", &FolderLoader::new(folder.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
+    let mut spec = evaluation.spec.unwrap_or_else(|| panic!("{text}\n{:#?}", evaluation.diagnostics));
+    for service in spec.services.values_mut() {
+        service.unit.run.packages_mut().into_iter().for_each(|package| *package = Package::Stored { path: stored() });
+    }
+    spec
+}
+
+fn compile(spec: &ResolvedSpec, istio: Option<IstioMode>) -> Result<Manifests, Refused> {
+    let usual = Options::new("1.34".parse().unwrap(), spec.cluster.clone());
+    manifests::compile(spec, &Options { istio, gateway_class: "istio".into(), packages: packages(), ..usual })
+}
+
+#[test]
+fn everything_has_these_objects_and_differences() {
+    let spec = spec(include_str!("everything.star")).resolve();
+    let manifests = compile(&spec, Some(IstioMode::Ambient)).unwrap();
+    let files: String = manifests.files().iter().map(|(path, text)| format!("# {path}\n{text}")).collect();
+    insta::assert_snapshot!("kubernetes", format!("{}\n\n{files}", summary(&manifests.differences).join("\n")));
+    let jobs = icefield_nomad::jobs::compile(&spec, &packages()).unwrap();
+    let files: String = jobs.files().into_iter().map(|(_, text)| text).collect();
+    insta::assert_snapshot!("nomad", format!("{}\n\n{files}", summary(&jobs.differences).join("\n")));
+}
+
+#[test]
+fn what_would_not_run_or_be_open_to_all_is_refused() {
+    for (declaration, reason) in [
+        (r#"service("a", run = exec(["sleep", "9"]))"#, "does not see the programs of its node"),
+        (r#"service("a", run = container("a", user = "postgres"))"#, "only numbers"),
+        (
+            r#"service("a", run = container("a"), files = [file("/a", content = template("{{ index }}"))])"#,
+            "differs from replica to replica",
+        ),
+        (
+            r#"service("a", run = container("a"), files = [file("/a", content = template("{{ secrets.b }}"))])"#,
+            "has a secret",
+        ),
+        (r#"service("1a", run = container("a"))"#, "begin with a letter"),
+        (
+            r#"[service(name, run = container("a"), update = canary()) for name in ["a", "a-next"]]"#,
+            "two objects would be Deployment c/a-next",
+        ),
+        (
+            r#"gateway("g", routes = [route("/*", to = redirect("https://a.example"), allow = ["10.0.0.0/8"])])"#,
+            "open to all",
+        ),
+        (
+            r#"gateway("g", routes = [route("/*", to = page("x"))]); service("g-istio", run = container("a"))"#,
+            "ServiceAccount c/g-istio",
+        ),
+    ] {
+        let refused =
+            compile(&spec(&format!("cluster(\"c\")\n{declaration}")).resolve(), None).unwrap_err().to_string();
+        assert!(refused.contains(reason), "{declaration}: {refused}");
+    }
+}
+
+#[test]
+fn no_setting_is_lost_in_silence() {
+    const SETTINGS: &str = r#"replicas = 3 | daemon = True | cpu = 2 | cpu = auto() | memory = "1GiB" | resources = {"fpga": 1}
+        | replicas = auto(max = 3) | volumes = {"v": volume()} | volumes = {"v": rbd("p", "i")} | env = {"A": "b"} | uses = ["other"]
+        | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | keep_with = ["other"] | keep_from = ["other"]
+        | tolerate = ["a"] | layout = "packed" | move_cost = 1 | priority = 1 | singleton = True | restart = "never" | drain = "9s"
+        | talks_to = {"other": "1MiB"} | gang = True
+        | after = ["other"] | stop = signal("QUIT") | stop_grace = "1s" | metrics = http("/", port = "http") | health = tcp("http")
+        | health = command(["true"]) | health = grpc("http") | process = process(umask = "077") | process = process(nice = 1)
+        | process = process(limits = {"core": 0}) | process = process(workdir = "/a") | process = process(read_only_root = True)
+        | process = process(capabilities = ["NET_RAW"]) | update = canary() | update = blue_green() | update = rolling(max_surge = 1)
+        | update = rolling(rollback = False) | update = rolling(healthy_for = "9s") | update = rolling(deadline = "9m")"#;
+    let results = |setting: &str| {
+        let service = format!(r#"service("a", run = container("a"), ports = {{"http": dynamic()}}, {setting})"#);
+        let spec = spec(&format!(
+            "cluster(\"c\")\nservice(\"other\", run = container(\"a\"), ports = {{\"http\": 80}})\n{service}"
+        ))
+        .resolve();
+        // A hash of the unit would differ whatever became of the setting.
+        let revision = spec.services["a"].revision().to_string();
+        [
+            format!("{:?}", compile(&spec, None)),
+            format!("{:?}", icefield_nomad::jobs::compile(&spec, &packages())).replace(&revision, ""),
+        ]
+    };
+    let plain = results("");
+    for setting in SETTINGS.split('|').map(str::trim) {
+        let with = results(setting);
+        assert!(with[0] != plain[0] && with[1] != plain[1], "{setting}");
+    }
+}
+
+/// A call as Istio's proxies see it.
+struct Call<'a> {
+    port: u16,
+    method: &'a str,
+    path: &'a str,
+}
+
+/// Judges a call by one ALLOW policy, as Istio's reference describes it. ztunnel cannot see requests, so no rule about them
+/// matches there.
+fn admits(policy: &Object, principal: &str, call: &Call<'_>, sees_requests: bool) -> bool {
+    assert_eq!(policy.text("/spec/action"), "ALLOW");
+    let has = |patterns: &Value, text: &str| {
+        let fits = |own: &str| own.strip_suffix('*').map_or(own == text, |prefix| text.starts_with(prefix));
+        patterns.as_array().is_none_or(|all| all.iter().any(|own| fits(own.as_str().unwrap())))
+    };
+    policy.items("/spec/rules").iter().any(|rule| {
+        let (source, operation) = (&rule["from"][0]["source"], &rule["to"][0]["operation"]);
+        has(&source["principals"], principal)
+            && has(&source["namespaces"], principal.split('/').nth(2).unwrap())
+            && has(&operation["ports"], &call.port.to_string())
+            && (sees_requests || operation["methods"].is_null() && operation["paths"].is_null())
+            && has(&operation["methods"], call.method)
+            && has(&operation["paths"], call.path)
+    })
+}
+
+proptest! {
+    #[test]
+    fn istio_admits_exactly_the_calls_that_the_rules_do(
+        rules in prop::collection::vec((0..3_usize, prop::option::of(0..2_usize), prop::sample::subsequence(vec!["GET", "POST"], 0..2), prop::sample::subsequence(vec!["/a", "/a/*", "/*", "/b/c"], 0..3)), 0..4),
+        (caller, port, method, path) in (0..4_usize, 0..2_usize, "GET|POST|PUT", "/(a|a/|a/b|ab|b|b/c|b/c/d)?"),
+    ) {
+        static BASE: std::sync::LazyLock<Spec> = std::sync::LazyLock::new(|| spec(r#"
+cluster("c"); namespace("x"); namespace("y"); mesh(mtls = "strict")
+for name, space in [("outer", None), ("near", "x"), ("far", "y"), ("api", "x")]:
+    service(name, namespace = space, run = container("a", publish = {"http": 81, "http-admin": 91}), ports = {"http": 80, "http-admin": 90})"#));
+        let (callers, ports) = (["outer", "x/near", "y/far", "x/api"].map(|name| name.parse::<ServiceName>().unwrap()), ["http", "http-admin"]);
+        let rules = rules.into_iter().map(|(caller, port, methods, paths)| json!({ "caller": callers[caller], "port": port.map(|port| ports[port]), "methods": methods, "paths": paths }));
+        let (mut spec, rules): (Spec, Vec<Allow>) = (BASE.clone(), serde_json::from_value(rules.collect()).unwrap());
+        spec.services.get_mut("x/api").unwrap().allow.clone_from(&rules);
+        let (spec, caller, name) = (spec.resolve(), &callers[caller], ports[port].parse().unwrap());
+        let expected = match Allow::permission(&rules, caller, &callers[3], &name) {
+            Permission::SomeRequests => rules.iter().any(|rule| rule.is_for(caller, &name) && rule.admits(&method, &path)),
+            permission => permission == Permission::Everything,
+        };
+        let principal = format!("cluster.local/ns/c{}/sa/{}", caller.namespace().map(|own| format!("-{own}")).unwrap_or_default(), caller.name());
+        let (at_service, at_pod) = (Call { port: [80, 90][port], method: &method, path: &path }, Call { port: [81, 91][port], method: &method, path: &path });
+        for mode in [IstioMode::Sidecar, IstioMode::Ambient] {
+            let objects = compile(&spec, Some(mode)).unwrap().objects.remove("c-x/api").unwrap();
+            let policy = |name: &str| objects.iter().find(|own| own.id().kind == "AuthorizationPolicy" && own.id().name == name);
+            let is_direct = admits(policy("api").unwrap(), &principal, &at_pod, mode == IstioMode::Sidecar);
+            let is_admitted = policy("api-requests").map_or(is_direct, |waypoint| {
+                admits(waypoint, &principal, &at_service, true) && admits(policy("api").unwrap(), "cluster.local/ns/c-x/sa/icefield-waypoint", &at_pod, false)
+            });
+            prop_assert_eq!(is_admitted, expected, "{:?}", mode);
+            prop_assert!(expected || !is_direct, "the waypoint can be bypassed");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The part of `icefield import` that recognises Kubernetes manifests. The add-on converts them.
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use icefield_spec::Name;
+
+use super::{OnArgs, Platform};
+use crate::command_error::CommandError;
+use crate::commands::find_compose_file;
+
+/// The limit on the total size of imported manifests, in bytes.
+pub const LARGEST_INPUT: usize = 32 << 20;
+
+/// The most levels of folders that are searched for manifests.
+const DEPTH: usize = 3;
+
+/// The options of `import`.
+#[derive(Debug)]
+pub struct ManifestImport<'a> {
+    /// The running cluster to import from instead of `source`, if it names a platform.
+    pub on: &'a OnArgs,
+    /// A file, a directory, or `-` for standard input.
+    pub source: &'a Path,
+    /// The name for the declared cluster.
+    pub cluster: Option<&'a Name>,
+    pub(crate) out: Option<&'a Path>,
+}
+
+impl ManifestImport<'_> {
+    /// Returns the platform that the input is from; `None` for Compose files and flakes. Standard input is left for the add-on.
+    pub(crate) fn platform(&self) -> Result<Option<Platform>, CommandError> {
+        let source = self.source;
+        if self.on.on.is_some() {
+            return Ok(self.on.on);
+        }
+        if source == Path::new("-") {
+            return Ok(Some(Platform::Kubernetes));
+        }
+        if source.join("Chart.yaml").exists() {
+            return Err(CommandError::new("a chart must be rendered first")
+                .hint(format!("helm template {} | icefield import -", source.display())));
+        }
+        if source.is_dir() && (source.join("flake.nix").exists() || find_compose_file(source).is_some()) {
+            return Ok(None);
+        }
+        Ok(if self.read()?.is_empty() { None } else { Some(Platform::Kubernetes) })
+    }
+
+    /// Returns the text of each manifest file in `source`. Fails if they exceed [`LARGEST_INPUT`].
+    pub fn read(&self) -> Result<Vec<String>, CommandError> {
+        let texts = if self.source == Path::new("-") {
+            read(io::stdin().lock(), LARGEST_INPUT).map(|text| vec![text])
+        } else {
+            manifests(self.source)
+        };
+        texts.map_err(|error| CommandError::caused_by(format!("cannot read {}", self.source.display()), &error))
+    }
+
+    /// Writes the declaration to the file of `--out`, which must not exist, or else to standard output.
+    pub fn write(&self, declaration: &str) -> Result<(), CommandError> {
+        crate::commands::import::write(self.out, declaration)
+    }
+}
+
+/// True if a text looks like objects of Kubernetes, and not like a Compose file.
+fn is_manifest(text: &str) -> bool {
+    text.lines().any(|line| line.starts_with("apiVersion:"))
+        || text.trim_start().starts_with('{') && text.contains("\"apiVersion\"")
+}
+
+fn read(from: impl Read, most: usize) -> io::Result<String> {
+    let text = io::read_to_string(from.take(most as u64 + 1))?;
+    if text.len() > most { Err(io::Error::other(format!("it has more than {LARGEST_INPUT} bytes"))) } else { Ok(text) }
+}
+
+/// Reads the manifests in a file, or below a folder in the order of their paths.
+fn manifests(source: &Path) -> io::Result<Vec<String>> {
+    let (mut open, mut texts, mut left) = (vec![(source.to_owned(), 0)], Vec::new(), LARGEST_INPUT);
+    while let Some((path, depth)) = open.pop() {
+        // Links in a folder are not followed: they could bring in any file of this machine.
+        let Ok(found) = (if depth == 0 { fs::metadata(&path) } else { fs::symlink_metadata(&path) }) else { continue };
+        let is_hidden = depth > 0 && path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        if found.is_dir() && depth < DEPTH && !is_hidden {
+            let mut entries: Vec<PathBuf> =
+                fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+            entries.sort();
+            open.extend(entries.into_iter().rev().map(|entry| (entry, depth + 1)));
+        } else if found.is_file()
+            && path.extension().is_some_and(|ending| ["yaml", "yml", "json"].iter().any(|own| ending == *own))
+        {
+            let text = read(fs::File::open(&path)?, left)?;
+            left -= text.len();
+            texts.extend(is_manifest(&text).then_some(text));
+        }
+    }
+    Ok(texts)
+}

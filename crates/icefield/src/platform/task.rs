@@ -1,0 +1,127 @@
+use std::ffi::OsString;
+use std::path::Path;
+use std::time::Duration;
+
+use icefield_spec::{Name, ReplicaIndex, ServiceName};
+
+use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, SpecSource, Steering};
+use crate::cli::Cli;
+use crate::command_error::CommandError;
+
+/// A built-in command that the add-on of a platform carries out.
+#[derive(Debug)]
+pub enum Task<'a> {
+    /// `plan` or `apply`.
+    Deploy(DeployTask<'a>),
+    /// `status` or `rollout status`.
+    Status {
+        /// The cluster.
+        on: &'a OnArgs,
+        /// The only service to show.
+        service: Option<ServiceName>,
+        /// True for `--json`.
+        json: bool,
+    },
+    /// `rollout undo`, `retry` or `confirm`.
+    Steer {
+        /// The cluster.
+        on: &'a OnArgs,
+        /// The service whose rollout is changed.
+        service: &'a ServiceName,
+        /// The change.
+        steering: Steering,
+        /// The timeout for following the rollout; `None` for `--no-wait`.
+        timeout: Option<Duration>,
+    },
+    /// `explain`.
+    Explain {
+        /// The cluster.
+        on: &'a OnArgs,
+        /// The service.
+        service: ServiceName,
+        /// The only replica to explain.
+        index: Option<ReplicaIndex>,
+        /// True for `--json`.
+        json: bool,
+    },
+    /// `rebalance`.
+    Rebalance {
+        /// The cluster.
+        on: &'a OnArgs,
+        /// The time to search for a better layout.
+        search_time: Duration,
+        /// The limit on the number of moved replicas.
+        max_moves: Option<u32>,
+        /// The choice between showing and making the moves.
+        intent: Intent,
+    },
+    /// `compile`.
+    Compile(CompileTask<'a>),
+    /// `import`.
+    Import(ManifestImport<'a>),
+}
+
+/// A task with the platform that it is for; `None` if a command is for Icefield itself.
+pub(crate) type Delegation<'a> = Option<(Platform, Task<'a>)>;
+
+/// The options of `plan` and `apply`.
+#[derive(Debug)]
+pub struct DeployTask<'a> {
+    /// The cluster.
+    pub on: &'a OnArgs,
+    /// The file to deploy.
+    pub source: SpecSource<'a>,
+    /// The options that only Kubernetes uses.
+    pub kubernetes: &'a KubernetesArgs,
+    /// True to adopt existing objects that are not part of the declaration.
+    pub take_over: bool,
+    /// True to continue if some replicas fit nowhere.
+    pub allow_unplaced: bool,
+    /// The choice between showing and making the changes.
+    pub intent: Intent,
+}
+
+/// The options of `compile`.
+#[derive(Debug)]
+pub struct CompileTask<'a> {
+    /// The file to compile.
+    pub source: SpecSource<'a>,
+    /// The options that only Kubernetes uses.
+    pub kubernetes: &'a KubernetesArgs,
+    /// The Kubernetes release, such as `1.34`; not validated yet.
+    pub kubernetes_version: &'a str,
+    /// The Kubernetes namespace for services without one.
+    pub namespace: Option<&'a Name>,
+    pub(crate) out: &'a Path,
+}
+
+impl CompileTask<'_> {
+    /// Replaces the files of an earlier run in the output directory with `files`, given as (relative path, text).
+    pub fn write(&self, files: Vec<(String, String)>) -> Result<(), CommandError> {
+        crate::commands::compile::write_texts(files, self.out, "service() and no job()")
+    }
+}
+
+/// Parses the arguments that `icefield` has forwarded to the add-on of `platform`, calls `run` with their task, and returns the
+/// exit code.
+///
+/// # Errors
+/// The command is not for this platform, or `run` fails.
+pub fn run_forwarded(
+    platform: Platform,
+    arguments: Vec<OsString>,
+    run: impl FnOnce(Task<'_>) -> Result<u8, CommandError>,
+) -> Result<u8, CommandError> {
+    let cli = match Cli::from_command_line(std::iter::once("icefield".into()).chain(arguments)) {
+        Ok(cli) => cli,
+        Err(error) => return Ok(crate::print_parse_error(&error)),
+    };
+    match cli.command.delegation()? {
+        Some((target, task)) if target == platform => run(task),
+        _ => {
+            let name = platform.name();
+            Err(CommandError::new(format!("this is not a command of icefield-{name}"))
+                .hint(format!("write it like `icefield apply --on {name}`; `icefield help {name}` lists the commands")))
+        }
+    }
+}
