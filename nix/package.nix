@@ -1,4 +1,4 @@
-# The program. Its tests start clusters, servers and Nix itself, which a build cannot; ./test runs them.
+# The program and its add-ons. Their tests start clusters, servers and Nix itself, which a build cannot; ./test runs them.
 {
   lib,
   rustPlatform,
@@ -9,8 +9,10 @@ rustPlatform.buildRustPackage {
   src = lib.cleanSource ../.;
   cargoLock.lockFile = ../Cargo.lock;
   cargoBuildFlags = [
-    "--package"
-    "icefield"
+    "--package=icefield"
+    "--package=icefield-kubernetes"
+    "--package=icefield-nomad"
+    "--package=icefield-quantum"
   ];
   doCheck = false;
   meta = {

@@ -76,6 +76,9 @@ fn the_packages_install_the_program_with_nix() {
         return;
     }
     let environment = TestEnvironment::new();
+    for addon in ["kubernetes", "nomad", "quantum"] {
+        icefield_lab::write_script(&environment.path(&format!("icefield-{addon}")), "#!/bin/sh\n");
+    }
     let mut dist = Command::new(example("../dist"));
     let made =
         dist.arg("--program").arg(program(&environment)).arg("--out").arg(environment.path("out")).output().unwrap();
@@ -87,6 +90,11 @@ fn the_packages_install_the_program_with_nix() {
         tar -xf *.nix.tar.gz
         nix-env --store "local?store=$PWD/store&state=$PWD/state&log=$PWD/log" -p profile -if icefield
         profile/bin/icefield --version
+        for addon in kubernetes nomad quantum; do
+            deb/usr/bin/icefield-$addon
+            profile/bin/icefield-$addon
+            grep -q icefield-$addon SHA256SUMS
+        done
         chmod -R u+w store"#;
     let mut shell = Command::new("sh");
     shell
@@ -100,4 +108,5 @@ fn the_packages_install_the_program_with_nix() {
             .unwrap();
     let has = |name: &str| bill["components"].as_array().unwrap().iter().any(|one| one["name"] == name);
     assert!(has("rustls") && !has("proptest"), "it lists what is in the program, and not what tests it");
+    assert!(has("kube") && has("prism-q"), "it lists the libraries of the add-ons");
 }
