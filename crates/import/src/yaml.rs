@@ -48,7 +48,7 @@ fn options(nodes: usize) -> serde_saphyr::Options {
 
 impl Yaml {
     /// Parses a document, and resolves its aliases and merge keys within a budget.
-    pub(crate) fn parse(text: &str) -> Result<Self, SyntaxError> {
+    pub fn parse(text: &str) -> Result<Self, SyntaxError> {
         Ok(serde_saphyr::from_str_with_options(text, options(50_000))?)
     }
 
@@ -95,7 +95,7 @@ impl Yaml {
     }
 
     /// Returns the items of a list. Any other value is a list of one.
-    pub(crate) fn items(self) -> Vec<Self> {
+    pub fn items(self) -> Vec<Self> {
         match self {
             Self::Null => Vec::new(),
             Self::List(items) => items,
@@ -104,7 +104,7 @@ impl Yaml {
     }
 
     /// Returns the paths of the keys that nobody has taken, without extensions (`x-…`).
-    pub(crate) fn unread(&self, path: &str) -> Vec<String> {
+    pub fn unread(&self, path: &str) -> Vec<String> {
         match self {
             Self::Null => Vec::new(),
             Self::Map(entries) if path.is_empty() || path.starts_with("deploy") => {
