@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::dev_cluster::binary;
-use crate::figure::Times;
+use crate::figure::{TimeStatistics, Times};
 use crate::{Common, Failure};
 
 /// The times, and the effect of changing one service.
@@ -23,6 +23,8 @@ pub(crate) struct Compile {
     files_changed_beyond: usize,
     /// The time of the same command with one changed service, into the same folder.
     changed_ms: f64,
+    /// The times of `icefield check` for 10,000 nodes that are declared one by one, not as pools.
+    evaluation: TimeStatistics,
 }
 
 /// Evaluates, places and writes the whole fleet, `runs` times.
@@ -54,6 +56,8 @@ pub(crate) fn measure(common: &Common, runs: usize) -> Result<Compile, Failure> 
         .chain(before.keys().filter(|path| !after.contains_key(*path)))
         .collect();
     let beyond = differing.iter().filter(|path| !belongs_to_service_7(path, &before, &after)).count();
+    fs::write(&source, include_str!("../../lang/tests/large_fleet.star"))?;
+    let checks = (0..runs).map(|_| time(Command::new(&binary).arg("check").arg(&source))).collect::<Result<_, _>>()?;
     let measures = "`icefield compile examples/fleet --target nix` into a new folder";
     Ok(Compile {
         times: Times::new("compile", measures, Duration::from_secs(2), times),
@@ -61,6 +65,7 @@ pub(crate) fn measure(common: &Common, runs: usize) -> Result<Compile, Failure> 
         files_changed: differing.len(),
         files_changed_beyond: beyond,
         changed_ms,
+        evaluation: TimeStatistics::new(Duration::from_secs(2), checks),
     })
 }
 
@@ -71,16 +76,14 @@ fn belongs_to_service_7(path: &Path, before: &Files, after: &Files) -> bool {
     name == "services/service-7.nix" || (name.starts_with("nodes/") && (of_service(before) || of_service(after)))
 }
 
-/// Runs the command once and returns the time it took.
 fn compile(binary: &Path, source: &Path, out: &Path) -> Result<Duration, Failure> {
+    time(Command::new(binary).arg("compile").arg(source).args(["--target", "nix", "--out"]).arg(out))
+}
+
+/// Runs the command once and returns the time it took.
+fn time(command: &mut Command) -> Result<Duration, Failure> {
     let began = Instant::now();
-    let output = Command::new(binary)
-        .arg("compile")
-        .arg(source)
-        .args(["--target", "nix", "--out"])
-        .arg(out)
-        .stdin(Stdio::null())
-        .output()?;
+    let output = command.stdin(Stdio::null()).output()?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
     }

@@ -36,11 +36,14 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    pub(super) fn met(&self, more_mib: f64) -> bool {
-        let flat = self.memory_after_mib - self.memory_before_mib <= more_mib;
+    pub(super) fn growth_mib(&self) -> f64 {
+        self.memory_after_mib - self.memory_before_mib
+    }
+
+    pub(super) fn met(&self) -> bool {
         let strangers_kept_out =
             self.outcomes.keys().all(|outcome| !outcome.contains(": 2") && !outcome.contains(": 5"));
-        !self.crashed && self.client.failed == 0 && flat && strangers_kept_out
+        !self.crashed && self.client.failed == 0 && strangers_kept_out
     }
 }
 

@@ -102,7 +102,8 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
         ("crashes", crashes == 0),
         ("memory_after_mib", growth(&before, &after) <= MORE_MIB),
         ("clients", clients.values().all(|stats| stats.failed == 0)),
-        ("certificates", certificates.met(MORE_MIB)),
+        ("certificates", certificates.met()),
+        ("certificates.memory_after_mib", certificates.growth_mib() <= MORE_MIB),
         ("crowds", crowds.met()),
     ];
     let missed: Vec<&str> = goals.into_iter().filter(|(_, is_met)| !is_met).map(|(name, _)| name).collect();
