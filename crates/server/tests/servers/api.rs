@@ -185,7 +185,8 @@ fn a_watch_waits_for_what_is_new_and_no_longer_than_asked() {
         let begin = Instant::now();
         let events = client.events(Some(1_000_000), Duration::from_millis(300)).await.unwrap();
         assert!(events.events.is_empty());
-        assert!((300..2_000).contains(&begin.elapsed().as_millis()), "{:?}", begin.elapsed());
+        // Had the server waited for its own limit, the request would have timed out.
+        assert!(begin.elapsed() >= Duration::from_millis(300), "{:?}", begin.elapsed());
         let (other, index) = (client.clone(), first.index);
         let waiting = tokio::spawn(async move { other.status(Some(index), Duration::from_secs(30)).await });
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -254,7 +255,7 @@ fn nodes_join_get_their_plans_and_are_lost() {
 
 #[test]
 fn a_better_layout_is_started_by_its_version_and_stopped() {
-    let group = Group::start(3);
+    let group = Group::start_steady(3);
     let leader = group.leader();
     group.block_on(async {
         let status = two_replicas_placed(&group).await;
@@ -292,7 +293,7 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
 
 #[test]
 fn logs_come_from_the_agent_as_it_sends_them() {
-    let group = Group::start(3);
+    let group = Group::start_steady(3);
     let leader = group.leader();
     group.block_on(async {
         let agent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -12,7 +12,7 @@ use icefield_api::{ErrorCode, StateVersion};
 use icefield_client::ClientError;
 use icefield_raft::Timings;
 
-use crate::harness::{Group, request};
+use crate::harness::{Group, request, wait_until};
 
 /// A file system of 128 MiB in memory, which is unmounted on drop.
 struct SmallDisk {
@@ -99,10 +99,7 @@ fn a_server_alone_is_read_only_while_its_disk_is_full_as_root() {
     let history = group.block_on(group.client().history()).unwrap();
     assert!(history.entries.len() >= 5, "it can still be read");
     disk.empty();
-    let until = Instant::now() + Duration::from_secs(10);
-    while apply(&group).is_err() {
-        assert!(Instant::now() < until, "it does not recover");
-    }
+    wait_until("it recovers", || apply(&group).is_ok());
     group.kill(0);
     group.restart(0);
     group.wait_for(|status| status.leader.is_some());
@@ -123,11 +120,7 @@ fn a_leader_whose_disk_is_full_lets_another_one_lead_as_root() {
     }
     group.block_on(group.client().apply(&request(1))).unwrap();
     disk.fill();
-    let until = Instant::now() + Duration::from_secs(20);
-    while group.leader() == 0 {
-        assert!(Instant::now() < until, "it goes on leading");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("another server leads", || group.leader() != 0);
     let last = group.block_on(async {
         loop {
             if let Ok(applied) = group.client().apply(&request(2)).await {
@@ -137,14 +130,14 @@ fn a_leader_whose_disk_is_full_lets_another_one_lead_as_root() {
     });
     disk.empty();
     // Then the server takes part again: with it and one other there is a majority.
-    std::thread::sleep(Duration::from_secs(1));
+    let own = group.client_of(0).stale(true);
+    wait_until("it has caught up", || {
+        group.block_on(own.status(None, Duration::ZERO)).is_ok_and(|status| status.revision == Some(last.revision))
+    });
     let other = (1..3).find(|at| *at != group.leader()).unwrap();
     group.kill(other);
     group.wait_for(|status| status.revision == Some(last.revision));
-    let until = Instant::now() + Duration::from_secs(20);
-    while group.block_on(group.client().apply(&request(3))).is_err() {
-        assert!(Instant::now() < until, "it does not take part again");
-    }
+    wait_until("it takes part again", || group.block_on(group.client().apply(&request(3))).is_ok());
 }
 
 #[test]
@@ -176,9 +169,5 @@ fn a_follower_whose_disk_is_full_keeps_nobody_from_writing_as_root() {
     let version = apply(2).unwrap().version;
     assert!(behind(&group) < version, "it takes nothing");
     disk.empty();
-    let until = Instant::now() + Duration::from_secs(20);
-    while behind(&group) < version {
-        assert!(Instant::now() < until, "it does not take part again");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("it takes part again", || behind(&group) >= version);
 }

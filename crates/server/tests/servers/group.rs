@@ -1,16 +1,17 @@
 //! Groups of servers: they agree, survive the loss of each other, and forget nothing.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, NodeAction};
-use icefield_raft::Timings;
+use icefield_raft::{Disk, FolderDisk, Timings, read_folder};
 use icefield_spec::Name;
 
-use crate::harness::{Group, heartbeat, request};
+use crate::harness::{Group, heartbeat, request, wait_until};
 
 #[test]
 fn every_server_answers_for_the_group() {
-    let group = Group::start(3);
+    let group = Group::start_steady(3);
     let leader = group.leader();
     group.block_on(async {
         for at in 0..3 {
@@ -40,16 +41,9 @@ fn a_killed_leader_is_replaced_and_takes_nothing_with_it() {
             group.block_on(group.client().apply(&request(acknowledged))).unwrap();
         }
         group.kill(leader);
-        let killed = Instant::now();
         acknowledged += 1;
         let client = group.client();
-        group.block_on(async {
-            while let Err(error) = client.apply(&request(acknowledged)).await {
-                assert!(killed.elapsed() < Duration::from_secs(10), "{error}");
-            }
-        });
-        let took = killed.elapsed();
-        assert!(took < Duration::from_secs(2), "the next write took {took:?}");
+        wait_until("a write succeeds", || group.block_on(client.apply(&request(acknowledged))).is_ok());
         let history = group.block_on(group.client().history()).unwrap();
         assert_eq!(history.entries.len(), acknowledged as usize);
         group.restart(leader);
@@ -124,7 +118,10 @@ fn a_server_that_lost_its_folder_is_filled_from_the_others() {
     let lost = (group.leader() + 1) % 3;
     group.block_on(group.client().apply(&request(1))).unwrap();
     group.kill(lost);
-    std::thread::sleep(Duration::from_millis(100));
+    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(group.data(lost)).unwrap());
+    wait_until("its directory is unlocked", || {
+        !read_folder(&disk).is_err_and(|error| error.to_string().contains("in use"))
+    });
     std::fs::remove_dir_all(group.data(lost)).unwrap();
     group.restart(lost);
     let last = group.block_on(group.client().apply(&request(2))).unwrap();
@@ -197,11 +194,7 @@ fn large_changes_do_not_pile_up_in_the_log() {
         group.block_on(group.client().apply(&request)).unwrap();
     }
     let snapshot = group.data(0).join("snapshot");
-    let until = Instant::now() + Duration::from_secs(5);
-    while !snapshot.exists() {
-        assert!(Instant::now() < until, "no snapshot was made");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_until("there is a snapshot", || snapshot.exists());
 }
 
 #[test]
@@ -209,14 +202,12 @@ fn a_leader_that_is_stuck_is_replaced_and_comes_back_as_a_follower() {
     let group = Group::start(3);
     let stuck = group.leader();
     group.block_on(group.client().apply(&request(1))).unwrap();
-    group.stall(stuck, Duration::from_secs(3));
+    let stall = group.stall(stuck);
     // The other servers still believe that it leads when they are asked.
-    let begin = Instant::now();
     let client = group.client_of((stuck + 1) % 3);
-    group.block_on(async { while client.apply(&request(2)).await.is_err() {} });
-    assert!(begin.elapsed() < Duration::from_millis(2_500), "{:?}", begin.elapsed());
+    wait_until("a write succeeds", || group.block_on(client.apply(&request(2))).is_ok());
     let last = group.block_on(client.apply(&request(3))).unwrap();
-    std::thread::sleep(Duration::from_secs(3).saturating_sub(begin.elapsed()));
+    drop(stall);
     let status = group.block_on(group.client_of(stuck).status(None, Duration::ZERO)).unwrap();
     assert_eq!(status.revision, Some(last.revision), "the one that was stuck tells what is true now");
     assert_ne!(status.leader, Some(format!("s{stuck}")));

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, Capacity, ErrorBody, Heartbeat, Status};
@@ -12,10 +13,23 @@ use icefield_lab::reserve_port;
 use icefield_pki::LocalToken;
 use icefield_raft::Timings;
 use icefield_server::{Begin, Security, Server, ServerConfig, StartError};
-use icefield_spec::{Bytes, Cpu, Spec, Timestamp};
+use icefield_spec::{Bytes, Cpu, Millis, Spec, Timestamp};
 use icefield_worker::TemplateWorker;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
+
+/// The longest wait for something that must happen.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Waits until `condition` is true.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
 
 /// A group of servers.
 pub(crate) struct Group {
@@ -37,21 +51,36 @@ impl Group {
         Self::start_with(count, Timings::default())
     }
 
+    /// Starts a group with the timings of [`steady`].
+    pub(crate) fn start_steady(count: usize) -> Self {
+        Self::start_adjusted(count, |_, config| steady(config))
+    }
+
     pub(crate) fn start_with(count: usize, timings: Timings) -> Self {
         Self::start_in(count, timings, |_| None)
     }
 
     /// Starts a group. Servers for which `folder` returns a path store their data there.
     pub(crate) fn start_in(count: usize, timings: Timings, folder: impl Fn(usize) -> Option<PathBuf>) -> Self {
+        Self::start_adjusted(count, |at, config| {
+            config.timings = timings;
+            if let Some(data) = folder(at) {
+                config.data = data;
+            }
+        })
+    }
+
+    /// Starts a group after `adjust` has been called with each server's index and default configuration.
+    pub(crate) fn start_adjusted(count: usize, adjust: impl Fn(usize, &mut ServerConfig)) -> Self {
         let home = tempfile::tempdir().unwrap();
         let config = |at: usize| ServerConfig {
             name: format!("s{at}"),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             security: Security::Plain(token()),
             begin: Begin::Form(Vec::new()),
-            data: folder(at).unwrap_or_else(|| home.path().join(format!("s{at}"))),
+            data: home.path().join(format!("s{at}")),
             audit_to: Vec::new(),
-            timings,
+            timings: Timings::default(),
             cluster: Config::default(),
             extras: Default::default(),
             templates: TemplateWorker::new(Vec::new()),
@@ -61,6 +90,7 @@ impl Group {
         let mut group = Self { configs, running, runtime: runtime(), _home: home };
         group.take_new_ports();
         for at in 0..count {
+            adjust(at, &mut group.configs[at]);
             group.restart(at);
         }
         group
@@ -83,13 +113,16 @@ impl Group {
         self.configs.iter_mut().for_each(|config| config.begin = Begin::Form(peers.clone()));
     }
 
-    /// Blocks all threads of a server for a while.
-    pub(crate) fn stall(&self, at: usize, pause: Duration) {
-        if let Some(Running { runtime, .. }) = &self.running[at] {
-            for _ in 0..WORKERS {
-                runtime.spawn(async move { std::thread::sleep(pause) });
-            }
-        }
+    /// Blocks all threads of a running server until the result is dropped.
+    pub(crate) fn stall(&self, at: usize) -> [mpsc::SyncSender<()>; WORKERS] {
+        let runtime = &self.running[at].as_ref().unwrap().runtime;
+        std::array::from_fn(|_| {
+            let (sender, receiver) = mpsc::sync_channel(0);
+            runtime.spawn(async move { while receiver.recv().is_ok() {} });
+            // The channel has no buffer, so this returns once the task occupies a thread.
+            sender.send(()).unwrap();
+            sender
+        })
     }
 
     /// Runs a future on the tests' runtime until it completes.
@@ -142,7 +175,7 @@ impl Group {
     /// Starts a server, again or for the first time.
     pub(crate) fn restart(&mut self, at: usize) {
         // A killed server releases its port and its folder a moment later.
-        let until = Instant::now() + Duration::from_secs(10);
+        let until = Instant::now() + TIMEOUT;
         loop {
             let runtime = runtime();
             match runtime.block_on(Server::start(self.configs[at].clone())) {
@@ -161,7 +194,7 @@ impl Group {
 
     /// Waits until the status is as `wanted`, and returns it.
     pub(crate) fn wait_for(&self, wanted: impl Fn(&Status) -> bool) -> Status {
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + TIMEOUT;
         loop {
             let last = self.block_on(self.client().status(None, Duration::ZERO));
             if let Ok(status) = &last
@@ -180,6 +213,13 @@ impl Group {
         let leader = status.leader.unwrap();
         self.configs.iter().position(|config| config.name == leader).unwrap()
     }
+}
+
+/// Sets timings for tests that are not about failures: a leader may stall for a second, and a node stays ready after one heartbeat.
+pub(crate) fn steady(config: &mut ServerConfig) {
+    config.timings = Timings::with_heartbeat(Duration::from_millis(250));
+    config.cluster.lease = Millis::new(600_000);
+    config.cluster.longest_lease = config.cluster.lease;
 }
 
 /// The number of threads of each server.

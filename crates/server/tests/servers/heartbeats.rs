@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use icefield_api::{Alive, Heartbeat};
 use icefield_client::{Client, HeartbeatStream};
+use icefield_raft::Timings;
 use icefield_spec::Name;
 
-use crate::harness::{Group, heartbeat, request, send_with, two_replicas_placed};
+use crate::harness::{Group, heartbeat, request, send_with, two_replicas_placed, wait_until};
 
 /// Sends a report, and returns its confirmation and a stream that is open.
 async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, HeartbeatStream) {
@@ -31,7 +32,7 @@ async fn is_any_lost(group: &Group) -> bool {
 
 #[test]
 fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
-    let mut group = Group::start(3);
+    let mut group = Group::start_with(3, Timings::with_heartbeat(Duration::from_millis(250)));
     let (leader, node) = (group.leader(), Name::new("n1").unwrap());
     let follower = (leader + 1) % 3;
     let client = group.client().staying().beginning_with(follower);
@@ -51,13 +52,11 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
     });
     let began = Instant::now();
     group.end(follower);
-    assert!(began.elapsed() < Duration::from_secs(3), "the server does not wait for the stream");
+    // An idle stream ends by itself after ten seconds.
+    assert!(began.elapsed() < Duration::from_secs(9), "the server does not wait for the stream");
     group.block_on(stream.send(&client, &node, &alive)).unwrap();
     assert!(!stream.is_open());
-    while !group.block_on(is_any_lost(&group)) {
-        assert!(began.elapsed() < Duration::from_secs(30), "without heartbeats, the node is lost");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the node is lost", || group.block_on(is_any_lost(&group)));
 }
 
 #[test]
@@ -77,7 +76,7 @@ fn a_new_stream_of_a_node_ends_the_one_before() {
 
 #[test]
 fn endpoints_come_in_a_request_of_their_own() {
-    let group = Group::start(1);
+    let group = Group::start_steady(1);
     let (client, node) = (group.client(), Name::new("n1").unwrap());
     group.block_on(async {
         two_replicas_placed(&group).await;

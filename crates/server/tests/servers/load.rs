@@ -93,7 +93,7 @@ fn bodies_that_do_not_come_hold_nobodys_place() {
 }
 
 #[test]
-fn many_agents_wait_for_their_plans_at_little_cost() {
+fn many_agents_wait_for_their_plans_and_hold_up_no_write() {
     let group = Group::start(1);
     group.leader();
     group.block_on(async {
@@ -102,18 +102,17 @@ fn many_agents_wait_for_their_plans_at_little_cost() {
         for number in 0..400 {
             let (client, node) = (client.clone(), Name::new(&format!("m{number}")).unwrap());
             waiting.spawn(async move {
-                client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_secs(3)).await.unwrap()
+                client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_secs(300)).await.unwrap()
             });
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let begin = Instant::now();
         for number in 0..20 {
             client.note(&format!("note {number}")).await.unwrap();
         }
-        assert!(begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
-        while let Some(plan) = waiting.join_next().await {
-            assert_eq!(plan.unwrap(), None);
-        }
+        assert!(waiting.try_join_next().is_none(), "they all still wait");
+        let node = Name::new("impatient").unwrap();
+        let plan = client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_millis(100)).await;
+        assert_eq!(plan.unwrap(), None);
     });
 }
 

@@ -8,7 +8,7 @@ use icefield_client::Client;
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Millis, Name};
 
-use crate::harness::{Group, heartbeat, request, two_replicas_placed};
+use crate::harness::{Group, TIMEOUT, heartbeat, request, two_replicas_placed};
 
 /// Returns a client that keeps to a follower, once all servers answer agents themselves.
 fn follower(group: &Group) -> Client {
@@ -30,18 +30,17 @@ fn follower(group: &Group) -> Client {
 
 #[test]
 fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
-    let group = Group::start(3);
+    let group = Group::start_steady(3);
     let (client, node) = (follower(&group), Name::new("n1").unwrap());
     group.block_on(async {
         two_replicas_placed(&group).await;
-        let plan =
-            async |after, known| client.traced_plan(&node, (after, known), Duration::from_millis(300)).await.unwrap();
+        let plan = async |after, known, wait| client.traced_plan(&node, (after, known), wait).await.unwrap();
         let whole = group.client().node_plan(&node, None, Duration::ZERO).await.unwrap().unwrap();
         let before = GenerationNumber::new(whole.number.get() - 1);
-        let (short, _) = plan(before, whole.known_units()).await.unwrap();
+        let (short, _) = plan(before, whole.known_units(), TIMEOUT).await.unwrap();
         assert!(short.plan.units.is_empty() && !whole.plan.units.is_empty());
         assert_eq!(short.completed(&whole).as_ref(), Some(&whole));
-        assert_eq!(plan(whole.number, String::new()).await, None);
+        assert_eq!(plan(whole.number, String::new(), Duration::from_millis(300)).await, None);
     });
 }
 

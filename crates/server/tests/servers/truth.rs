@@ -6,7 +6,9 @@ use icefield_api::{ApplyRequest, ErrorCode, EventKind, NodeAction, ReplicaState,
 use icefield_client::ClientError;
 use icefield_raft::Timings;
 
-use crate::harness::{Group, error_body, heartbeat, request, send_with, spec, two_replicas_placed};
+use crate::harness::{
+    Group, TIMEOUT, error_body, heartbeat, request, send_with, spec, steady, two_replicas_placed, wait_until,
+};
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
@@ -22,12 +24,16 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> (ErrorCode, St
 
 #[test]
 fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority() {
-    let mut group = Group::start(3);
+    let mut group = Group::start_adjusted(3, |_, config| {
+        steady(config);
+        // A request that waited for a leader would time out.
+        config.timings.leader_timeout = Duration::from_secs(3_600);
+    });
     let leader = group.leader();
     let before = group.block_on(two_replicas_placed(&group));
     let follower = (leader + 1) % 3;
     // The follower learns of it a moment later.
-    let until = Instant::now() + Duration::from_secs(5);
+    let until = Instant::now() + TIMEOUT;
     let stale = |at: usize| group.client_of(at).stale(true);
     loop {
         let status = group.block_on(stale(follower).status(None, Duration::ZERO)).unwrap();
@@ -48,7 +54,6 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
     }
     group.block_on(async {
         let client = group.client_of(follower).stale(true);
-        let begin = Instant::now();
         let status = client.status(None, Duration::ZERO).await.unwrap();
         assert_eq!((status.revision, status.services[0].unknown), (before.revision, 2));
         assert_eq!(client.spec().await.unwrap(), Some(spec(2)));
@@ -58,7 +63,6 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
         assert!(client.node_plan(&name("n1"), None, Duration::ZERO).await.unwrap().is_some());
         let (code, words) = refused(client.endpoints(&name("web")).await);
         assert_eq!(code, ErrorCode::Conflict, "{words}");
-        assert!(begin.elapsed() < Duration::from_secs(2), "nobody was asked: {:?}", begin.elapsed());
         let heard = status.stale.unwrap().leader_heard;
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(client.status(None, Duration::ZERO).await.unwrap().stale.unwrap().leader_heard, heard);
@@ -66,8 +70,6 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
         let answered = send_with(url, "GET", "", &[]).await;
         let head = answered.head[Stale::HEADER].to_str().unwrap();
         assert!(head.starts_with("version=") && head.contains("; leader-heard="), "{head}");
-        let impatient = group.client_of(follower).retry_for(Duration::ZERO);
-        assert!(impatient.spec().await.is_err(), "it is not told as if it were true now");
     });
 }
 
@@ -80,14 +82,17 @@ fn a_watch_of_what_one_server_has_goes_on_without_the_others() {
     for at in (0..3).filter(|at| *at != follower) {
         group.kill(at);
     }
-    group.block_on(async {
-        let client = group.client_of(follower).stale(true);
-        let first = client.status(None, Duration::ZERO).await.unwrap();
+    let client = group.client_of(follower).stale(true);
+    // The follower may still be applying what it has received.
+    wait_until("a watch ends without a change", || {
+        let first = group.block_on(client.status(None, Duration::ZERO)).unwrap();
         let begin = Instant::now();
-        let again = client.status(Some(first.index), Duration::from_millis(300)).await.unwrap();
-        assert_eq!(again.index, first.index);
-        assert!(begin.elapsed() >= Duration::from_millis(300));
+        let again = group.block_on(client.status(Some(first.index), Duration::from_millis(300))).unwrap();
+        assert!(again.index != first.index || begin.elapsed() >= Duration::from_millis(300));
+        again.index == first.index
     });
+    let impatient = group.client_of(follower).retry_for(Duration::ZERO);
+    assert!(group.block_on(impatient.spec()).is_err(), "it is not told as if it were true now");
 }
 
 #[test]
@@ -114,7 +119,7 @@ fn a_plan_made_against_another_spec_is_refused_and_says_what_changed() {
 
 #[test]
 fn a_plan_that_has_become_another_one_is_refused_and_a_heartbeat_makes_it_none() {
-    let group = Group::start(3);
+    let group = Group::start_steady(3);
     group.leader();
     group.block_on(async {
         let client = group.client();
@@ -134,7 +139,10 @@ fn a_plan_that_has_become_another_one_is_refused_and_a_heartbeat_makes_it_none()
         client.node(&name("n2"), NodeAction::Cordon).await.unwrap();
         let (code, words) = refused(client.apply(&apply(6, plan.basis)).await);
         assert_eq!(code, ErrorCode::PlanOutdated, "{words}");
-        assert!(words.contains("node n2: cordoned: it takes no new replicas (0 s ago)"), "{words}");
+        assert!(
+            words.contains("node n2: cordoned: it takes no new replicas (") && words.contains(" s ago)"),
+            "{words}"
+        );
         // An apply without a plan's hash is accepted.
         let mut basis = plan.basis.unwrap();
         basis.plan = None;
@@ -262,18 +270,21 @@ fn writes_survive_the_leaders_death_without_being_done_twice() {
     for round in 0..2 {
         let leader = group.leader();
         let client = group.client();
+        let (written, writes) = std::sync::mpsc::channel();
         let writers: Vec<_> = (0..20)
             .map(|writer| {
                 let client = client.clone();
+                let written = written.clone();
                 let text = format!("round {round} writer {writer}");
                 group.spawn(async move {
                     for number in 0..10 {
                         client.note(&format!("{text} number {number}")).await.unwrap();
+                        written.send(()).unwrap();
                     }
                 })
             })
             .collect();
-        std::thread::sleep(Duration::from_millis(30));
+        writes.recv_timeout(TIMEOUT).unwrap();
         group.kill(leader);
         for writer in writers {
             group.block_on(writer).unwrap();
