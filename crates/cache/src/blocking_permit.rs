@@ -109,7 +109,9 @@ mod tests {
         let permit = permit(Duration::from_secs(600));
         let (sender, receiver) = mpsc::channel(1);
         let sending = spawn_blocking(move || [1, 2, 3].map(|next| permit.send(&sender, next).is_ok()));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        while receiver.is_empty() && !sending.is_finished() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         drop(receiver);
         assert_eq!(sending.await.unwrap(), [true, false, false]);
     }

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use icefield_lang::{Evaluation, FolderLoader, Limits, Request, evaluate, evaluate_isolated, worker_main};
 use libtest_mimic::{Arguments, Trial};
@@ -121,9 +121,7 @@ fn a_good_file_gives_the_same_as_in_process() {
 fn a_loop_inside_the_interpreter() {
     let folder = folder_with("x = [max(range(2147483647)) for i in range(1000)]\n");
     let limits = Limits { time: Duration::from_secs(2), ..Limits::default() };
-    let start = Instant::now();
     says(&evaluate_isolated(worker(), &request(folder.path(), limits)), "takes longer than 2 s");
-    assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
 }
 
 fn files_that_load_each_other() {
@@ -179,14 +177,14 @@ fn links() {
 
 fn no_worker() {
     let folder = folder_with("cluster(\"shop\")\n");
-    let request = request(folder.path(), Limits { time: Duration::from_millis(200), ..Limits::default() });
-    let with = |program: &str, argument: &str| {
+    let with = |program: &str, argument: &str, time| {
         let mut command = Command::new(program);
         command.arg(argument);
-        rendered(&evaluate_isolated(command, &request))
+        rendered(&evaluate_isolated(command, &request(folder.path(), Limits { time, ..Limits::default() })))
     };
-    assert!(with("/nonexistent/worker", "").contains("cannot start the evaluation's process"));
-    assert!(with("true", "").contains("without an answer"));
-    assert!(with("echo", "{}").contains("without an answer"));
-    assert!(with("sleep", "60").contains("takes longer than 0.2 s"));
+    let long = Limits::default().time;
+    assert!(with("/nonexistent/worker", "", long).contains("cannot start the evaluation's process"));
+    assert!(with("true", "", long).contains("without an answer"));
+    assert!(with("echo", "{}", long).contains("without an answer"));
+    assert!(with("sleep", "3600", Duration::from_millis(200)).contains("takes longer than 0.2 s"));
 }

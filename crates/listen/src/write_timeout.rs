@@ -74,13 +74,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::time::Instant;
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_reader_that_stops_is_given_up_on() {
         let (near, _far) = duplex(10);
         let mut paced = WriteTimeout::new(near, Duration::from_millis(50));
@@ -90,7 +90,7 @@ mod tests {
         assert!(begin.elapsed() >= Duration::from_millis(50));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_not() {
         let (near, mut far) = duplex(10);
         let mut paced = WriteTimeout::new(near, Duration::from_secs(2));

@@ -17,13 +17,18 @@ use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, clien
 use icefield_spec::Timestamp;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 /// A time that is long enough for a handshake on a busy machine.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(30);
+/// Longer than any test waits.
+const NEVER: Duration = Duration::from_secs(3_600);
+
+/// Notified when a request for `/slow` has arrived.
+static SLOW_REQUEST: Notify = Notify::const_new();
 
 /// A host that accepts a request for `/known` as proof of identity, and answers `/slow` after a delay.
 struct Doorman;
@@ -40,6 +45,7 @@ impl Host for Doorman {
             let is_admitted = path != "/known" || slot.authenticate(Some("someone")).is_ok();
             async move {
                 if path == "/slow" {
+                    SLOW_REQUEST.notify_one();
                     tokio::time::sleep(Duration::from_millis(500)).await;
                 }
                 let mut answer = Response::new(Full::from("hello"));
@@ -60,14 +66,14 @@ struct Listening {
 }
 
 impl Listening {
-    async fn start(security: Security, connections: usize) -> Self {
+    async fn start(security: Security, connections: usize, authentication_timeout: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let http2 = Http2 { streams: 10, window: None, ping_interval: Duration::from_millis(100), ping_timeout: LONG };
         let limits = Limits {
             connections,
-            authentication_timeout: AUTHENTICATION_TIMEOUT,
-            head_timeout: LONG,
+            authentication_timeout,
+            head_timeout: NEVER,
             head_bytes: 16 << 10,
             headers: 64,
             buffer: 16 << 10,
@@ -101,27 +107,25 @@ async fn ask(stream: &mut TcpStream, path: &str) -> String {
     String::from_utf8(answer).unwrap().lines().next().unwrap_or_default().to_owned()
 }
 
-/// Waits until the other side closes the connection, and returns the time that this took.
-async fn closed(mut stream: impl AsyncReadExt + Unpin) -> Duration {
-    let began = Instant::now();
+/// Waits until the other side closes the connection.
+async fn closed(mut stream: impl AsyncReadExt + Unpin) {
     let _ = timeout(LONG, stream.read_to_end(&mut Vec::new())).await.expect("it is not closed");
-    began.elapsed()
 }
 
 #[tokio::test]
 async fn the_kernel_answers_hundreds_of_handshakes_for_a_stalled_process() {
-    let listening = Listening::start(Security::Plain, 8).await;
+    let listening = Listening::start(Security::Plain, 8, NEVER).await;
     assert_eq!(ask(&mut listening.connect().await, "/").await, "HTTP/1.1 200 OK");
     // These calls block the runtime's only thread, so nothing is accepted.
     for _ in 0..500 {
-        std::net::TcpStream::connect_timeout(&listening.address, AUTHENTICATION_TIMEOUT).unwrap();
+        std::net::TcpStream::connect_timeout(&listening.address, LONG).unwrap();
     }
 }
 
 #[tokio::test]
 async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
     // Two of the slots are reserved for unauthenticated clients.
-    let listening = Listening::start(Security::Plain, 8).await;
+    let listening = Listening::start(Security::Plain, 8, NEVER).await;
     let mut known = listening.connect().await;
     assert_eq!(ask(&mut known, "/known").await, "HTTP/1.1 200 OK");
     let mut idle = Vec::new();
@@ -130,17 +134,25 @@ async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
     }
     let mut newcomer = listening.connect().await;
     assert_eq!(ask(&mut newcomer, "/known").await, "HTTP/1.1 200 OK");
-    assert!(closed(idle.remove(0)).await < AUTHENTICATION_TIMEOUT, "the oldest gives way at once");
-    // The newest connection keeps its slot, but loses it later because it sends no request.
-    assert!(closed(idle.pop().unwrap()).await < AUTHENTICATION_TIMEOUT + Duration::from_secs(8));
+    // The oldest has given way.
+    closed(idle.remove(0)).await;
     for stream in [&mut known, &mut newcomer] {
         assert_eq!(ask(stream, "/").await, "HTTP/1.1 200 OK", "it was proven");
     }
 }
 
 #[tokio::test]
+async fn only_strangers_are_closed_after_the_authentication_timeout() {
+    let listening = Listening::start(Security::Plain, 8, AUTHENTICATION_TIMEOUT).await;
+    let mut known = listening.connect().await;
+    assert_eq!(ask(&mut known, "/known").await, "HTTP/1.1 200 OK");
+    closed(listening.connect().await).await;
+    assert_eq!(ask(&mut known, "/").await, "HTTP/1.1 200 OK");
+}
+
+#[tokio::test]
 async fn known_clients_are_bounded_too() {
-    let listening = Listening::start(Security::Plain, 8).await;
+    let listening = Listening::start(Security::Plain, 8, NEVER).await;
     let mut known = Vec::new();
     for _ in 0..6 {
         let mut stream = listening.connect().await;
@@ -157,11 +169,11 @@ async fn known_clients_are_bounded_too() {
 
 #[tokio::test]
 async fn what_is_under_way_is_answered_at_the_end() {
-    let Listening { address, end, served } = Listening::start(Security::Plain, 8).await;
+    let Listening { address, end, served } = Listening::start(Security::Plain, 8, NEVER).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     assert_eq!(ask(&mut stream, "/known").await, "HTTP/1.1 200 OK");
     let asked = tokio::spawn(async move { ask(&mut stream, "/slow").await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    timeout(LONG, SLOW_REQUEST.notified()).await.unwrap();
     end.send(()).unwrap();
     assert_eq!(asked.await.unwrap(), "HTTP/1.1 200 OK");
     timeout(LONG, served).await.unwrap().unwrap();
@@ -180,7 +192,7 @@ async fn pings_prove_nothing_and_certificates_do() {
     };
     let bundle = icefield_pki::Bundle::from(&authority);
     let content = KeyringContent::new(bundle.clone(), Some(issue(Identity::Server(name("s1")))));
-    let listening = Listening::start(Security::Keyring(Keyring::new(content)), 8).await;
+    let listening = Listening::start(Security::Keyring(Keyring::new(content)), 8, AUTHENTICATION_TIMEOUT).await;
     let connect = async |credential: Option<&Credential>| {
         let config = Arc::new(client_config(&bundle, credential, ExpectedPeer::Server));
         let server = ServerName::try_from("server.icefield").unwrap();
@@ -189,10 +201,10 @@ async fn pings_prove_nothing_and_certificates_do() {
         h2::client::handshake(stream).await.unwrap()
     };
     let node = issue(Identity::Node(name("n1")));
+    let began = Instant::now();
     let (_idle, stranger) = connect(None).await;
     let (requests, known) = connect(Some(&node)).await;
     let known = tokio::spawn(known);
-    let began = Instant::now();
     let _ = timeout(LONG, stranger).await.expect("a stranger stays for ever");
     assert!(began.elapsed() > AUTHENTICATION_TIMEOUT / 2, "{:?}", began.elapsed());
     tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;

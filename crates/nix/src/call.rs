@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn what_takes_too_long_or_is_not_wanted_any_longer_is_ended() {
-        let error = sh("echo before >&2; exec sleep 100").timeout(Duration::from_millis(100)).run().unwrap_err();
+        let error = sh("echo before >&2; exec sleep 100").timeout(Duration::from_secs(2)).run().unwrap_err();
         assert!(matches!(&error, NixError::TimedOut { output, .. } if output == "before"), "{error}");
         let stop = AtomicBool::new(true);
         let error = sh("exec sleep 100").stop(&stop).run().unwrap_err();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::iter;
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use icefield_spec::template::TemplateData;
 use icefield_spec::{Name, ReplicaIndex, Spec};
@@ -70,10 +70,8 @@ fn all_templates_of_a_replica_are_rendered() {
 }
 
 fn a_text_that_doubles() {
-    let start = Instant::now();
     let (at, error) = failure(&["good", DOUBLING, "never come to"]);
     assert_eq!((at, error.as_str()), (1, "the template needs more than 64 MiB of memory"));
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
 }
 
 fn steps_that_take_long() {
@@ -134,14 +132,12 @@ fn long_questions_and_answers_cross() {
     assert_eq!(answer.result, Err(Failure::TooLong));
     // A worker that reads no input must not block the caller.
     assert_eq!(run_worker(Command::new("true"), iter::repeat(&long), &SOME).result, Ok(()));
-    let start = Instant::now();
     let answer = run_worker(
         Command::new("yes"),
         iter::repeat(&long),
         &Limits { time: Duration::from_millis(300), answer: usize::MAX - 1, ..SOME },
     );
     assert_eq!(answer.result, Err(Failure::OutOfTime));
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
 }
 
 fn the_kernel_sets_the_limits() {

@@ -394,7 +394,7 @@ mod tests {
         ));
         let (_asked, _) = silent.accept().await.unwrap();
         servers.skip_silent();
-        let (mut stream, _) = timeout(Duration::from_secs(5), talking.accept()).await.unwrap().unwrap();
+        let (mut stream, _) = timeout(Discovery::WAIT / 2, talking.accept()).await.unwrap().unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
         let whole = |(service, list)| (service, icefield_api::EndpointDifference::between(None, &Endpoints::new(list)));
         let services: BTreeMap<_, _> = changes(true, &[("web", 2)], &[]).services.into_iter().map(whole).collect();
@@ -407,7 +407,7 @@ mod tests {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(Duration::from_secs(5), written).await.unwrap();
+        timeout(Discovery::WAIT / 2, written).await.unwrap();
         assert_eq!(known().unwrap().services["web"].len(), 2);
         following.abort();
     }

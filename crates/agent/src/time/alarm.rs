@@ -62,13 +62,15 @@ mod tests {
         alarm.at(start).await;
         alarm.at(start + 30 * MS).await;
         assert!(start.elapsed() >= 30 * MS);
-        assert!(timeout(20 * MS, alarm.at(start + 10_000 * MS)).await.is_err(), "given up");
-        alarm.at(start + 70 * MS).await;
-        assert!((70 * MS..5_000 * MS).contains(&start.elapsed()), "an earlier one after that");
-        assert!(timeout(20 * MS, alarm.at(start + 120 * MS)).await.is_err());
+        assert!(timeout(20 * MS, alarm.at(start + 3_600_000 * MS)).await.is_err(), "given up");
+        let earlier = Instant::now() + 20 * MS;
+        timeout(60_000 * MS, alarm.at(earlier)).await.expect("an earlier one after that");
+        assert!(Instant::now() >= earlier);
+        // The timer fires for a time that nobody waits for any more.
+        let _ = timeout(Duration::ZERO, alarm.at(Instant::now() + 50 * MS)).await;
         tokio::time::sleep(60 * MS).await;
-        // The timer has fired for a time that nobody waited for.
-        alarm.at(start + 300 * MS).await;
-        assert!(start.elapsed() >= 300 * MS);
+        let later = Instant::now() + 100 * MS;
+        alarm.at(later).await;
+        assert!(Instant::now() >= later);
     }
 }

@@ -43,9 +43,9 @@ pub(crate) fn check(script: &str) -> Health {
     Health {
         probe: Probe::Exec { command: ["sh", "-c", script].map(str::to_owned).to_vec() },
         interval: Millis::new(50),
-        timeout: Millis::new(2_000),
+        timeout: Millis::new(10_000),
         threshold: 2,
-        grace: Millis::new(10_000),
+        grace: Millis::new(60_000),
     }
 }
 

@@ -55,8 +55,13 @@ async fn a_replica_that_never_is_healthy_is_restarted() {
     unit.health = Some(Health { grace: Millis::new(300), ..check("exit 1") });
     fixture.want(1, &[("web/0", &unit)]);
     let before = fixture.report("web/0", |report| report.pid.is_some()).await.pid;
-    let after = fixture.report("web/0", |report| report.restarts == 1 && report.state == ReplicaState::Failed).await;
-    assert_eq!(after.message.as_deref(), Some("not healthy within 300ms: sh ended with exit status: 1"));
+    // A grace period can end before the first check does, and the report of a failure is soon replaced.
+    let expected = Some("not healthy within 300ms: sh ended with exit status: 1");
+    fixture
+        .report("web/0", |report| {
+            report.restarts > 0 && report.state == ReplicaState::Failed && report.message.as_deref() == expected
+        })
+        .await;
     fixture.report("web/0", |report| report.pid.is_some() && report.pid != before).await;
 }
 

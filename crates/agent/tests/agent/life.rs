@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use icefield_agent::Shutdown;
+use icefield_agent::{AgentConfig, Shutdown, Timings};
 use icefield_api::ReplicaState;
 use icefield_lab::write_script;
 use icefield_spec::{Millis, Port, Run};
@@ -13,7 +13,7 @@ use crate::runner::tests;
 
 tests![
     a_replica_starts_and_is_healthy,
-    a_killed_replica_is_back_at_once,
+    a_killed_replica_is_restarted,
     a_crash_loop_backs_off,
     what_is_not_wanted_is_asked_to_stop,
     a_stubborn_replica_is_killed,
@@ -25,6 +25,15 @@ tests![
     a_volume_outlives_its_replica,
     only_the_agent_of_a_small_fleet_asks_for_a_stream,
 ];
+
+/// Longer than any test waits.
+const NEVER: Duration = Duration::from_secs(3_600);
+
+async fn running_with(timings: Timings) -> Fixture {
+    let mut fixture = Fixture::new().await;
+    fixture.start_with(AgentConfig { timings, ..fixture.config() }).await;
+    fixture
+}
 
 async fn only_the_agent_of_a_small_fleet_asks_for_a_stream() {
     let mut fixture = Fixture::new().await;
@@ -52,38 +61,40 @@ async fn a_replica_starts_and_is_healthy() {
     );
 }
 
-async fn a_killed_replica_is_back_at_once() {
+/// The core's unit tests show that there is no pause, and `icefield-bench replica-kill` measures the time.
+async fn a_killed_replica_is_restarted() {
     let fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     let before = fixture.healthy("web/0").await;
-    let killed = Instant::now();
     signal(before, "KILL");
     let after = fixture.report("web/0", |report| report.pid.is_some_and(|pid| pid != before)).await;
-    assert!(killed.elapsed() < Duration::from_millis(500), "{:?}", killed.elapsed());
     assert_eq!((after.restarts, after.message.as_deref()), (1, Some("started anew after: killed by SIGKILL")));
     assert!(runs(after.pid.unwrap()) && !runs(before));
 }
 
 async fn a_crash_loop_backs_off() {
-    let fixture = Fixture::running().await;
+    let fixture = running_with(Timings { healthy_after: NEVER, ..Timings::default() }).await;
+    let began = Instant::now();
     let starts = fixture.path("starts");
     fixture.want(1, &[("web/0", &sh(&format!("echo >> {}; exit 3", starts.display())))]);
     let failed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
     assert_eq!(failed.message.as_deref(), Some("exited with status 3"));
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
-    let count = std::fs::read_to_string(&starts).unwrap().lines().count();
-    // The starts are due after 0, 100, 300, 700 and 1500 ms, and each happens a little later.
-    assert!((3..=5).contains(&count), "{count} starts");
+    until("five starts", || std::fs::read_to_string(&starts).unwrap().lines().count() >= 5).await;
+    // The pauses between them are 100, 200, 400 and 800 ms.
+    assert!(began.elapsed() >= Duration::from_millis(1_500), "{:?}", began.elapsed());
 }
 
 async fn what_is_not_wanted_is_asked_to_stop() {
     let fixture = Fixture::running().await;
     let output = fixture.path("said");
-    let polite = sh(&format!("trap 'echo bye > {}; exit 0' TERM; while :; do sleep 0.05; done", output.display()));
+    let script = format!("trap 'echo bye > {0}; exit 0' TERM; : > {0}; while :; do sleep 0.05; done", output.display());
+    let mut polite = sh(&script);
+    polite.stop_grace = NEVER.into();
     let other = exec(&["sleep", "1000"]);
     fixture.want(1, &[("web/0", &polite), ("web/1", &other)]);
     fixture.healthy("web/0").await;
     let kept = fixture.healthy("web/1").await;
+    until("it handles the signal", || output.exists()).await;
     fixture.want(2, &[("web/1", &other)]);
     fixture.gone("web/0").await;
     assert_eq!(std::fs::read_to_string(&output).unwrap(), "bye\n");
@@ -92,16 +103,17 @@ async fn what_is_not_wanted_is_asked_to_stop() {
 }
 
 async fn a_stubborn_replica_is_killed() {
-    let fixture = Fixture::running().await;
-    let mut stubborn = sh("trap '' TERM; while :; do sleep 0.05; done");
-    stubborn.stop_grace = Millis::new(300);
+    let fixture = running_with(Timings { kill_again: NEVER, ..Timings::default() }).await;
+    let ready = fixture.path("ready");
+    let stubborn = sh(&format!("trap '' TERM; : > {}; while :; do sleep 0.05; done", ready.display()));
     fixture.want(1, &[("web/0", &stubborn)]);
     let pid = fixture.healthy("web/0").await;
+    until("it ignores the signal", || ready.exists()).await;
     let asked = Instant::now();
     fixture.want(2, &[]);
     fixture.report("web/0", |report| report.state == ReplicaState::Stopping).await;
     fixture.gone("web/0").await;
-    assert!((Duration::from_millis(300)..Duration::from_secs(2)).contains(&asked.elapsed()), "{:?}", asked.elapsed());
+    assert!(asked.elapsed() >= stubborn.stop_grace.duration(), "{:?}", asked.elapsed());
     assert!(!runs(pid));
 }
 

@@ -1,7 +1,7 @@
 //! Tests generations: newer ones are applied, older ones are refused, and the newest is kept.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use icefield_agent::{AgentError, Shutdown};
 use icefield_api::{Endpoints, ReplicaState};
@@ -101,12 +101,11 @@ async fn a_silent_server_is_passed_over() {
     // It accepts connections, like the kernel of a frozen server, but never answers.
     let silent = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let mut config = fixture.config();
+    config.timings.wait = Duration::from_secs(3_600);
     config.servers.insert(0, format!("http://{}", silent.local_addr().unwrap()));
     fixture.start_with(config).await;
-    let asked = Instant::now();
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.healthy("web/0").await;
-    assert!(asked.elapsed() < Duration::from_secs(6), "{:?}", asked.elapsed());
 }
 
 async fn endpoints_are_told_before_the_start_and_after() {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use icefield_api::ReplicaState;
-use icefield_spec::{Millis, Unit};
+use icefield_spec::Unit;
 
 use crate::fixture::{Fixture, exec, runs, sh, signal, until};
 use crate::runner::tests;
@@ -17,13 +17,13 @@ tests![
     a_singleton_takes_its_descendants_along,
 ];
 
-/// The lease that the stand-in grants to singletons.
-const PROMISE: Duration = Duration::from_millis(1_000);
-/// The additional time that a process may take to end: a busy machine is slow to kill it.
+/// The lease that the stand-in grants to singletons. An agent on a busy machine must be able to restart within it.
+const PROMISE: Duration = Duration::from_secs(3);
+/// The servers' `fence_margin`. This bound is one of safety, not of speed: after it, the singleton starts on another node.
 const SLACK: Duration = Duration::from_millis(500);
 
 fn promise(fixture: &Fixture) {
-    fixture.cluster.promise(Some(Millis::new(1_000)));
+    fixture.cluster.promise(Some(PROMISE.into()));
 }
 
 fn singleton() -> Unit {
@@ -46,7 +46,7 @@ async fn a_singleton_starts_only_with_a_promise() {
     assert!(!beat.replicas.iter().any(|report| report.replica.to_string() == "one/0" && report.pid.is_some()));
     promise(&fixture);
     let pid = fixture.healthy("one/0").await;
-    tokio::time::sleep(PROMISE * 2).await;
+    tokio::time::sleep(PROMISE + SLACK * 2).await;
     assert!(runs(pid), "it is put off over and over");
     fixture.cluster.promise(None);
     gone_in_time(pid, Instant::now()).await;
@@ -102,7 +102,7 @@ async fn a_quick_restart_of_the_agent_does_a_singleton_no_harm() {
         fixture.lose_agent();
         fixture.start().await;
         assert_eq!(fixture.healthy("one/0").await, pid);
-        tokio::time::sleep(PROMISE * 3 / 4).await;
+        tokio::time::sleep(PROMISE / 2).await;
     }
     assert!(runs(pid));
 }

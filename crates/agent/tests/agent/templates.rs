@@ -1,7 +1,5 @@
 //! Tests that templates are rendered outside of the agent, which goes on whatever they do.
 
-use std::time::{Duration, Instant};
-
 use icefield_api::ReplicaState;
 use icefield_spec::{ConfigFile, FileContent, FileMode, Unit};
 
@@ -27,10 +25,10 @@ async fn a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only
     let set = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(21) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
     let time =
         with_template(sleep(), &format!("{set}{{% for i in range(100000) %}}{{% set y=n.x~'' %}}{{% endfor %}}"));
-    let start = Instant::now();
     fixture.want(1, &[("web/0", &memory), ("slow/0", &time), ("api/0", &sleep())]);
+    fixture.report("api/0", |report| report.pid.is_some()).await;
+    assert_ne!(fixture.report("slow/0", |_| true).await.state, ReplicaState::Failed, "it waited for the others");
     fixture.healthy("api/0").await;
-    assert!(start.elapsed() < Duration::from_secs(4), "it waited for the others: {:?}", start.elapsed());
     for (replica, expected) in [("web/0", "more than 64 MiB of memory"), ("slow/0", "longer than 5 s")] {
         let failed = fixture.report(replica, |report| report.state == ReplicaState::Failed).await;
         let message = failed.message.unwrap();

@@ -1,8 +1,8 @@
 //! Nodes that fetch a closure from each other, as agents do.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -161,18 +161,22 @@ async fn one_that_lies_is_passed_over_and_told_of() {
 #[tokio::test]
 async fn one_that_hangs_is_passed_over() {
     let (origin, path, trusted, _home) = origin(300_000).await;
-    let silent = pretender(|_| None).await;
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&requests);
+    let silent = pretender(move |_| {
+        counter.fetch_add(1, Ordering::SeqCst);
+        None
+    })
+    .await;
     let narinfo = path.info.to_string();
     let half = pretender(move |line| line.contains(".narinfo").then(|| narinfo.clone().into_bytes())).await;
     let node = Node::start("n1", &[&silent, &half], &[&origin.url], &trusted).await;
-    let began = Instant::now();
     assert_eq!(icefield_cache::Hash::of(&node.get(&path).await), path.info.nar_hash);
-    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
-    // The silent peers are not asked again for the next path.
+    // The silent peer is not asked again for the next path.
     let other = SamplePath::new(2, b"x", &[]);
-    let began = Instant::now();
+    let before = requests.load(Ordering::SeqCst);
     assert!(node.fetcher.fetch(other.hash()).await.unwrap().is_none());
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    assert_eq!(requests.load(Ordering::SeqCst), before);
 }
 
 #[tokio::test]

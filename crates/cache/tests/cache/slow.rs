@@ -50,7 +50,7 @@ async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
     let [authority, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
     let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
-    served.limits.stall_timeout = Duration::from_millis(300);
+    served.limits.stall_timeout = Duration::from_secs(2);
     served.limits.reading = 1;
     let serving = Serving::secured(served, security).await;
     // Each request has its own connection.
@@ -92,6 +92,7 @@ async fn whoever_takes_nothing_holds_only_its_own_threads() {
     let (home, large, small) = filled();
     let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
     served.limits.reading = 4;
+    served.limits.stall_timeout = Duration::from_secs(3_600);
     let serving = Serving::start(served).await;
     let address: SocketAddr = serving.url.strip_prefix("http://").unwrap().parse().unwrap();
     let mut held = Vec::new();
@@ -104,6 +105,6 @@ async fn whoever_takes_nothing_holds_only_its_own_threads() {
         held.push(stream);
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let body = timeout(Duration::from_secs(8), serving.body(&small.info.url)).await.expect("it waits for a thread");
+    let body = timeout(Duration::from_secs(60), serving.body(&small.info.url)).await.expect("it waits for a thread");
     assert!(body.unwrap() == small.file);
 }

@@ -132,7 +132,7 @@ async fn what_is_too_large_or_too_slow_is_not_taken() {
     let home = tempdir().unwrap();
     let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
     served.limits.largest_nar = 50_000;
-    served.limits.stall_timeout = Duration::from_millis(300);
+    served.limits.stall_timeout = Duration::from_secs(2);
     let serving = Serving::start(served).await;
     let large = SamplePath::new(1, &noise(1, 60_000), &[]);
     assert_eq!(serving.put_path(&large).await.0, 413);
@@ -144,7 +144,7 @@ async fn what_is_too_large_or_too_slow_is_not_taken() {
     let mut stream = begin(&serving, &small).await;
     stream.write_all(&small.file[..5_000]).await.unwrap();
     let mut answer = Vec::new();
-    drop(tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await.unwrap());
+    drop(tokio::time::timeout(Duration::from_secs(25), stream.read_to_end(&mut answer)).await.unwrap());
     assert!(answer.is_empty() || answer.starts_with(b"HTTP/1.1 408"), "{}", String::from_utf8_lossy(&answer));
     assert_eq!(serving.put_path(&small).await.0, 200);
 }

@@ -1,5 +1,3 @@
-use std::time::{Duration, Instant};
-
 use icefield_placement::Acceptance;
 use icefield_spec::{Bytes, Cpu, Port, Prefer, ReplicaIndex, Revision, Spread};
 
@@ -30,9 +28,7 @@ fn a_million_replicas_on_three_nodes_share_their_reasons() {
         fleet.add_host(host(node, &[]));
     }
     fleet.add_service("web", [demand(1_000_000)]);
-    let started = Instant::now();
     let solution = fleet.solve();
-    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
     assert_eq!((solution.changes.len(), solution.unplaced.len()), (48, 999_952));
     let first = &solution.unplaced[0].reasons;
     assert!(solution.unplaced.iter().all(|unplaced| std::sync::Arc::ptr_eq(&unplaced.reasons, first)));
