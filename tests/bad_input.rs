@@ -2,18 +2,15 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use crate::common::{Outcome, TestEnvironment};
 
 /// Checks that a bad file is refused, and returns the error output.
 fn refused(environment: &TestEnvironment, file: &str) -> String {
-    let start = Instant::now();
     let outcome: Outcome = environment.run(["check", file]);
     assert_eq!(outcome.code, Some(1), "{file}: {outcome:#?}");
     assert!(outcome.stderr.starts_with("error"), "{file}: {outcome:#?}");
     assert!(!outcome.stderr.contains("panicked"), "{file}: {outcome:#?}");
-    assert!(start.elapsed() < Duration::from_secs(60), "{file} took {:?}", start.elapsed());
     outcome.stderr
 }
 

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::common::secure::wait_for;
 use crate::common::{TestEnvironment, has_nix, skip};
 
 /// A cache server in a process of its own.
@@ -240,10 +241,7 @@ fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it_with_nix() {
     for kept in [1, nar.len() / 2, nar.len() - 1] {
         let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
         let _open = serving.begin(&head(url, nar.len()), &nar[..kept]);
-        // Waits until the server has begun to write.
-        while files(&cache.join(".incoming")) < 2 {
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
+        wait_for("the server to begin writing", || files(&cache.join(".incoming")) >= 2);
         serving.kill();
         assert_eq!(files(&cache.join("nar")), 0);
         let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);

@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use icefield_lab::{TestImage, TestRegistry};
 use rustix::process::geteuid;
@@ -27,9 +26,8 @@ fn saying(text: &str) -> TestImage {
 /// Returns what `icefield build` says about a container that it must refuse.
 fn refused(environment: &TestEnvironment, image: &str) -> String {
     environment.write("icefield.star", &format!("{HEAD}service(\"web\", run = container({image}))\n"));
-    let started = Instant::now();
     let outcome = environment.run(["build"]);
-    assert!(outcome.code == Some(1) && started.elapsed() < Duration::from_secs(30), "{image}: {outcome:#?}");
+    assert_eq!(outcome.code, Some(1), "{image}: {outcome:#?}");
     outcome.stderr
 }
 

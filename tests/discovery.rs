@@ -32,8 +32,10 @@ fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<(Rcode, BTreeSet<Str
     question.header_mut().set_rd(true);
     question.push((Name::<Vec<u8>>::from_chars(name.chars()).unwrap(), rtype)).unwrap();
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-    socket.send_to(&question.finish(), dns).ok()?;
+    socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    // A connected socket learns at once that nobody listens.
+    socket.connect(dns).unwrap();
+    socket.send(&question.finish()).ok()?;
     let mut answer = vec![0; 4_096];
     let length = socket.recv(&mut answer).ok()?;
     let message = Message::from_octets(&answer[..length]).unwrap();

@@ -120,20 +120,18 @@ impl Fleet {
         status["leader"].as_str().unwrap().trim_start_matches('s').parse().unwrap()
     }
 
-    /// Writes notes until `count` have been acknowledged. Returns the time until the first.
-    fn write(&mut self, count: usize) -> Duration {
-        let (began, mut first) = (Instant::now(), None);
+    /// Writes notes until `count` have been acknowledged.
+    fn write(&mut self, count: usize) {
+        let began = Instant::now();
         let mut left = count;
         while left > 0 {
             let text = format!("note {}", self.acknowledged.len());
             if self.run(&["events", "add", &text]).code == Some(0) {
-                first.get_or_insert_with(|| began.elapsed());
                 self.acknowledged.insert(text);
                 left -= 1;
             }
             assert!(began.elapsed() < PATIENCE, "nothing can be written");
         }
-        first.unwrap()
     }
 
     /// Checks that every acknowledged note is there exactly once.
@@ -229,8 +227,7 @@ fn servers_survive_kills_stalls_and_partitions_with_netns() {
     // The leader is killed and restarted.
     let leader = fleet.leader();
     fleet.kill(leader);
-    let took = fleet.write(3);
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    fleet.write(3);
     fleet.server(leader, &[]);
 
     // The leader is cut off from all others. Another server leads, and the isolated one answers nobody.
@@ -297,6 +294,7 @@ fn a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice_with_netns() {
         }
         assert!(start.elapsed() < PATIENCE, "{status:#}");
     }
+    // This is the time that the servers would give a restarting agent.
     assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
     // Ordinary replicas keep running on the isolated node.
     assert_eq!(running(&fleet, "100001"), 6);

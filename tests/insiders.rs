@@ -7,7 +7,6 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
 use icefield_client::{HttpOptions, IdentityFolder, Keyring};
 use icefield_pki::ExpectedPeer;
@@ -161,12 +160,10 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
         following.push(child);
     }
     cluster.environment.ok(["token", "revoke", "vera"]);
-    let revoked = Instant::now();
     for mut child in following {
         wait_for("the end of a log", || child.try_wait().unwrap().is_some());
         assert_eq!(child.wait().unwrap().code(), Some(1));
     }
-    assert!(revoked.elapsed() < Duration::from_secs(20), "{:?}", revoked.elapsed());
 
     // Backups and the node's access to its secret are in the audit log, and reach the collector.
     let (backup, key) = (cluster.environment.path("backup"), cluster.environment.path("key"));

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
+use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, kill};
 
 /// Returns a declaration with two nodes, a job that runs `work`, and a service that waits for the job.
@@ -108,9 +109,7 @@ fn a_killed_agent_does_not_run_it_again() {
     let (mut child, cluster) = start(&environment, &file);
     let status = cluster.until("the job runs", |status| job(status)["run"]["attempts"][0]["node"].is_string());
     let node = job(&status)["run"]["attempts"][0]["node"].clone();
-    while starts(&starts_file) == 0 {
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    wait_for("its start", || starts(&starts_file) > 0);
     let running = cluster.running();
     let agent = running["nodes"].as_array().unwrap().iter().find(|agent| agent["name"] == node);
     kill(&agent.unwrap_or_else(|| panic!("{running}"))["pid"]);

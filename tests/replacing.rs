@@ -153,6 +153,7 @@ fn a_leader_that_is_started_at_another_address_is_taken_back() {
     cluster.environment.ok(["events", "add", "still here"]);
     // The log reports a server that is down only once.
     std::thread::sleep(Duration::from_secs(5));
+    wait_for("the report", || cluster.read_log(&leader(&cluster)).contains(&format!("server {other} at")));
     let log = cluster.read_log(&leader(&cluster));
     let reported = log.lines().filter(|line| line.contains(&format!("server {other} at"))).count();
     assert_eq!(reported, 1, "{log}");

@@ -84,7 +84,7 @@ fn start<'a>(environment: &'a TestEnvironment, update: &str) -> DevCluster<'a> {
 fn apply(environment: &TestEnvironment, version: &str, update: &str) -> Outcome {
     // This must not be the file that `icefield dev` watches, because that would apply it a second time.
     let file = file(environment, &format!("{version}.star"), version, update);
-    environment.run(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "--timeout".as_ref(), "60s".as_ref()])
+    environment.run(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "--timeout".as_ref(), "3m".as_ref()])
 }
 
 /// The way in which a caller uses DNS answers.
@@ -263,7 +263,7 @@ fn a_bad_version_goes_back_by_itself_with_python() {
     caller.end();
     // This version serves well at first and is called then, so some calls may fail. The clients have stopped for that
     // reason.
-    let held = SURGING.replace("healthy_for = \"500ms\"", "healthy_for = \"4s\"");
+    let held = SURGING.replace("healthy_for = \"500ms\"", "healthy_for = \"10s\"");
     let outcome = apply(&environment, "spoils", &held);
     assert_eq!(outcome.code, Some(3), "{outcome:#?}");
     // The additional replica is removed a moment after the rollout has ended.

@@ -1,9 +1,9 @@
 //! Changes of the declaration, and the state that outlives the cluster.
 
 use std::fs;
-use std::time::Duration;
 
 use super::{SLEEPERS, pids};
+use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, replicas};
 
 #[test]
@@ -16,7 +16,7 @@ fn a_changed_file_is_applied_and_a_broken_one_is_not() {
     let scaled = cluster.until("there are four", |status| replicas(status).len() == 4 && all_healthy(status));
     assert_eq!(pids(&before), pids(&scaled)[..3], "scaling restarts nothing");
     fs::write(&file, "servce(\"x\")").unwrap();
-    std::thread::sleep(Duration::from_secs(1));
+    wait_for("the error", || fs::read_to_string(cluster.folder().join("dev.log")).unwrap().contains("servce"));
     assert_eq!(cluster.status()["revision"], scaled["revision"]);
     // A new revision of the service replaces every process.
     fs::write(&file, SLEEPERS.replace("red", "blue")).unwrap();

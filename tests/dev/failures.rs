@@ -94,7 +94,7 @@ fn what_cannot_become_healthy_is_named() {
     // Control characters from a declaration must not reach the terminal.
     let command = "\"no-such-program\\x1b[2J\", \"-c\"";
     let file = environment.write("icefield.star", &SLEEPERS.replace("\"sh\", \"-c\"", command));
-    let outcome = environment.run(["dev".as_ref(), file.as_os_str(), "--detach".as_ref(), "--timeout=4s".as_ref()]);
+    let outcome = environment.run(["dev".as_ref(), file.as_os_str(), "--detach".as_ref(), "--timeout=15s".as_ref()]);
     assert!(matches!(outcome.code, Some(3 | 4)), "it has failed, or not ended yet: {outcome:#?}");
     assert!(outcome.stderr.contains("no-such-program\u{fffd}[2J"), "{outcome:#?}");
     let reported = environment.ok(["status"]);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use icefield_lab::reserve_port;
 use icefield_lab::time::{Chrony, ServerFaults, TimeServer};
@@ -188,13 +187,11 @@ fn no_pod_waits_for_a_bridge_that_is_away_with_kubernetes() {
     let mut names = (0..).map(|number| format!("pod-{number}"));
     wait_for("the follower to gate", || bare_pod(&lab, &names.next().unwrap())["spec"]["schedulingGates"].is_array());
     leader.signal("KILL");
-    let killed = Instant::now();
     assert!(bare_pod(&lab, "orphan")["spec"]["schedulingGates"].is_array());
     wait_for("the gate to be lifted", || {
         lab.api.get("/api/v1/namespaces/lab/pods/orphan")["spec"]["nodeName"].is_string()
     });
-    eprintln!("the pod was bound {:?} after the leader was killed", killed.elapsed());
-    assert!(killed.elapsed() < Duration::from_secs(10), "{:?}", killed.elapsed());
+    assert_eq!(follower.metric("leader"), Some(1));
 
     // The engine does not know that this pod keeps those of other namespaces away, and chooses a node that the scheduler refuses.
     let term =

@@ -43,6 +43,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.answer(200, "")
             self.close_connection = self.rfile.readline() is not None
         elif self.path == "/slow":
+            print("a slow request has arrived", flush=True)
             time.sleep(30)
         elif self.path in ["/node", "/sick-at-the-edge"]:
             node = os.environ["ICEFIELD_NODE"]

@@ -80,7 +80,7 @@ fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value
         "s = socket.create_connection(('{db}', 7432), 5, ('', 5555)); s.send(b'GET /PATH HTTP/1.0\\n\\n'); print(s.recv(99))"
     );
     let mut waiting = python(1, &user("n1", "web"), &call.replace("PATH", "slow"));
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    wait_for("the request", || cluster.environment.ok(["logs", "db"]).contains("a slow request has arrived"));
     let victim = &service(seen, "db")["replicas"][0]["pid"];
     // The end of the called side's worker resets the connection.
     let proxy = service(seen, "mesh")["replicas"].as_array().unwrap().iter().find(|one| one["node"] == "n2").unwrap();
@@ -95,10 +95,10 @@ fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value
     assert!(!waiting.wait().unwrap().success());
     assert_eq!(python(1, &user("n1", "other"), &call.replace("PATH", "")).wait_with_output().unwrap().stdout, b"");
 
-    let squat = "s = socket.socket(); s.setsockopt(1, 2, 1)\nwhile True:\n try: s.bind(('', 7432)); break\n except OSError: pass\n\
+    let squat = "s = socket.socket(); s.setsockopt(1, 2, 1); print(flush=True)\nwhile True:\n try: s.bind(('', 7432)); break\n except OSError: pass\n\
                  s.listen(); s.accept()";
     let mut thief = python(2, &user("n2", "neighbour"), squat);
-    std::thread::sleep(std::time::Duration::from_millis(500));
+    BufReader::new(thief.stdout.as_mut().unwrap()).lines().next().expect("the thief has not started").unwrap();
     kill(victim);
     // If the replica is back first, the thief never gets the port.
     std::thread::sleep(std::time::Duration::from_millis(300));

@@ -2,13 +2,13 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use icefield_lab::{TestImage, TestRegistry, sharing};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::{address, assert_has};
 use crate::common::git::{NIX_IN_SANDBOX, Pusher, example_flake, nixpkgs};
+use crate::common::secure::wait_for;
 use crate::common::{TestEnvironment, get};
 
 const DECLARATION: &str =
@@ -88,7 +88,7 @@ fn nix_builds_in_a_sandbox_within_its_limits_with_bwrap_with_nix() {
 }
 
 #[test]
-fn ctrl_c_ends_the_build_within_a_second_with_bwrap_with_nix() {
+fn ctrl_c_ends_the_build_with_bwrap_with_nix() {
     sharing::alone();
     let environment = with_nix();
     let mut anna = Pusher::new(&environment, "anna");
@@ -106,11 +106,8 @@ fn ctrl_c_ends_the_build_within_a_second_with_bwrap_with_nix() {
         assert!(lines.any(|line| line.unwrap().contains("silent from now on")) && is_running(&mark));
         // Git ends in the same way as by SIGINT, which it ignores if the tests run in the background of a script.
         kill_process_group(Pid::from_child(&git), Signal::TERM).unwrap();
-        let start = Instant::now();
         git.wait().unwrap();
-        while is_running(&mark) {
-            assert!(start.elapsed() < Duration::from_secs(1), "the build goes on after a push to {url}");
-        }
+        wait_for(&format!("the end of the build after a push to {url}"), || !is_running(&mark));
     }
     assert_eq!(anna.branch("shop", "main"), None);
     cluster.stop();

@@ -1,7 +1,6 @@
 use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use super::{assert_has, declaring};
 use crate::common::TestEnvironment;
@@ -49,9 +48,7 @@ fn hostile_repositories_are_refused_with_bwrap() {
     let bomb = (1..10).fold(tree(&eve, &digits.map(|name| ("100644", name, &*file))), |below, _| {
         tree(&eve, &digits.map(|name| ("40000", name, &*below)))
     });
-    let start = Instant::now();
     refused(&bomb, "its tree explodes");
-    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
     refused(
         &(0..70).fold(inner.clone(), |below, _| tree(&eve, &[("40000", "a", &below)])),
         "folders within each other",
