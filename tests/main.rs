@@ -23,6 +23,7 @@ mod commands;
 mod compose;
 mod containers;
 mod daily;
+mod data_formats;
 mod declarations;
 mod dev;
 mod discovery;

@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityFolder, Keyring, KeyringContent, join};
 use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
-use icefield_spec::{Name, Revision, Timestamp};
+use icefield_spec::{Name, Timestamp};
 use icefield_vault::{AuthorityRecord, ClusterKey, SealedClusterKey, ServerKey};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::common::Outcome;
 use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
@@ -60,47 +60,6 @@ fn stolen_authority(cluster: &SecureCluster) -> Authority {
     let answer = run(admin.with_token(login["token"].as_str().unwrap()).backup_key(&request)).unwrap();
     let key = ClusterKey::granted(&own, &SealedClusterKey::from_text(&answer.sealed.unwrap())).unwrap();
     key.open_authority(&record).unwrap()
-}
-
-/// Converts a backup to the format of an earlier version: the authority's private key is not encrypted, and the keys of
-/// machines are missing.
-fn as_before(backup: &str, authority: &Authority) -> String {
-    let mut header: Value = serde_json::from_str(backup.lines().next().unwrap()).unwrap();
-    let mut state: Value = serde_json::from_str(backup.splitn(3, '\n').last().unwrap()).unwrap();
-    state["trust"]["authorities"] = json!([authority]);
-    for enrolment in state["trust"]["enrolled"].as_object_mut().unwrap().values_mut() {
-        enrolment.as_object_mut().unwrap().remove("keys");
-    }
-    header["format"] = json!(2);
-    header["hash"] = json!(Revision::of(&state).to_string());
-    format!("{header}\n{state}")
-}
-
-#[test]
-fn a_private_key_that_an_earlier_version_has_stored_is_sealed_and_removed() {
-    let mut cluster = SecureCluster::start();
-    let authority = stolen_authority(&cluster);
-    let backup = fs::read_to_string(cluster.environment.path("stolen")).unwrap();
-    let backup = cluster.environment.write("before", &as_before(&backup, &authority));
-    cluster.kill("s1");
-    let (address, data) = (cluster.address("s2"), cluster.data("s2"));
-    fs::create_dir_all(&data).unwrap();
-    fs::copy(cluster.data("s1").join("secrets.key"), data.join("secrets.key")).unwrap();
-    let arguments = ["restore", backup.to_str().unwrap(), "--name", "s2", "--listen", &address, "--data"];
-    cluster.environment.ok([&arguments[..], &[data.to_str().unwrap()]].concat());
-
-    let has_plain_key = || {
-        let files = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
-        let mut files = files.filter(|path| path.ends_with("snapshot") || path.to_string_lossy().contains("/log-"));
-        files.any(|path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains("PRIVATE KEY"))
-    };
-    assert!(has_plain_key());
-    cluster.server("s2", &[]);
-    wait_for("the private key to be removed", || !has_plain_key());
-    // The rotation succeeds only if the server can still decrypt the key, and is recognised by its own key.
-    let (url, token) = (cluster.url("s2"), admin_token(&cluster));
-    let rotate = ["--server", &url, "ca", "rotate", "--spread", "0s"];
-    wait_for("a rotation", || cluster.run_as(token.trim(), &rotate).code == Some(0));
 }
 
 #[test]

@@ -1,8 +1,8 @@
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::accounts::Accounts;
 use crate::activation::Activation;
 use crate::agent_loop::{AgentLoop, Alarms, Listeners};
 use crate::api::defer_accept;
-use crate::data::{Home, access};
+use crate::data::{Home, access, format};
 use crate::discovery::Discovery;
 use crate::driver::{DriverHost, Drivers};
 use crate::generation::GenerationChoice;
@@ -50,13 +50,15 @@ impl Agent {
     /// Starts an agent. It adopts all running replicas before it returns.
     ///
     /// # Errors
-    /// If the data folder cannot be used or another agent uses it, or the agent's API cannot listen.
+    /// If the data folder cannot be used, has another format or is used by another agent, or the agent's API cannot listen.
     pub async fn start(mut config: AgentConfig) -> Result<Self, AgentError> {
         if config.shim_command.is_empty() {
             return Err(AgentError::NoShim);
         }
+        format::check_format(&config.data)?;
         let data = prepare(&config.data).map_err(|source| folder(&config.data, source))?;
         let home = Home::new(&data);
+        format::mark(&home)?;
         let lock = lock(&home).await?;
         removal::delete_removed(&home);
         let generation = GenerationChoice::open(&home, config.node.clone(), config.timings.clone());
@@ -195,10 +197,9 @@ fn prepare(data: &Path) -> io::Result<PathBuf> {
 }
 
 async fn lock(home: &Home) -> Result<File, AgentError> {
+    // Anybody who can read the file could lock it.
     let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(home.lock());
-    // Anybody who can read the file could lock it, and earlier versions made it readable for all.
-    let own = open.and_then(|file| file.set_permissions(Permissions::from_mode(0o600)).map(|()| file));
-    let file = own.map_err(|source| folder(home.root(), source))?;
+    let file = open.map_err(|source| folder(home.root(), source))?;
     let mut tries = LOCK_TRIES;
     loop {
         match file.try_lock() {

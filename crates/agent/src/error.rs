@@ -17,6 +17,30 @@ pub enum AgentError {
         #[source]
         source: io::Error,
     },
+    /// A development build from before the first release wrote the data directory.
+    #[error(
+        "{} was written by a development build from before the first release, whose format this icefield cannot read; \
+         nothing was changed: run that build, or stop its replicas, move the directory away (it holds their volumes) and \
+         join the node again",
+        directory.display()
+    )]
+    UnreleasedFormat {
+        /// The data directory.
+        directory: PathBuf,
+    },
+    /// The data directory has a format version that this program does not read.
+    #[error(
+        "{} has format {found}, but this icefield reads format {supported}; nothing was changed: run the icefield that wrote it",
+        directory.display()
+    )]
+    UnsupportedFormat {
+        /// The data directory.
+        directory: PathBuf,
+        /// Its format version.
+        found: u32,
+        /// The version that this program reads.
+        supported: u32,
+    },
     /// Another agent uses the folder.
     #[error("another agent runs with the folder {}; stop it first, or give this one a folder of its own", folder.display())]
     Running {

@@ -47,6 +47,7 @@ pub use activation::{Activation, ActivationInput, SystemConfig};
 pub use agent::Agent;
 pub use config::{AgentConfig, DnsConfig};
 pub use core::Timings;
+pub use data::format::check_format;
 pub use driver::GuestConfig;
 pub use error::AgentError;
 pub use exchange::ExchangeConfig;

@@ -78,7 +78,6 @@ pub struct History {
     /// The entries; the cluster keeps the last hundred.
     pub entries: Vec<HistoryEntry>,
     /// The versions whose specs are kept and can be put in force again, newest first.
-    #[serde(default)]
     pub kept: Vec<StateVersion>,
     /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]

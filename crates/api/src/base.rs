@@ -68,10 +68,8 @@ pub struct SystemReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
     /// The time when the node was told to run it; see [`icefield_plan::PlannedSystem::asked`].
-    #[serde(default)]
     pub asked: Timestamp,
     /// The node's generation that names this system.
-    #[serde(default)]
     pub generation: GenerationNumber,
     /// The system that the node runs now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,7 +130,6 @@ pub struct BaseStatus {
     /// The number of those nodes that run the system and have stayed healthy with it.
     pub updated: u32,
     /// The number of further nodes whose agents activate no systems. They are skipped.
-    #[serde(default)]
     pub unable: u32,
     /// The rollout that is under way, or the last one. Its revisions are hashes of systems.
     pub rollout: RolloutStatus,

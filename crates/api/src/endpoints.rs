@@ -51,9 +51,6 @@ pub struct EndpointMark {
 pub struct EndpointWatch {
     /// The known [`EndpointNews::directory`].
     pub directory: Option<Revision>,
-    /// True if the sender understands [`EndpointNews::name_changes`].
-    #[serde(default)]
-    pub takes_name_changes: bool,
     /// The services to follow, each with the hash of its known endpoints.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::SERVICES }>")]
     pub services: BTreeMap<ServiceName, Option<Revision>>,

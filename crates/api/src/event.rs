@@ -21,7 +21,7 @@ pub struct Event {
     /// A sentence that says what happened.
     pub message: String,
     /// The user or machine whose request caused the event, as the audit log names it: `user anna`. Absent if the
-    /// cluster itself caused it, and for events from before this was recorded.
+    /// cluster itself caused it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
 }

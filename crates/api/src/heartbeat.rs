@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_plan::{Endpoint, GenerationNumber, NEWEST_PLAN_SCHEMA};
+use icefield_plan::{Endpoint, GenerationNumber};
 use icefield_spec::{Bytes, Cpu, Host, Millis, PortRange, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,10 +35,6 @@ pub struct Heartbeat {
     /// The kinds of programs that the agent can run, and the users that they may run as.
     #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::DRIVERS }>")]
     pub drivers: Vec<Driver>,
-    /// The newest format of node plans that the agent can read; 0 from agents that do not report it, which read only
-    /// [`icefield_plan::PLAN_SCHEMA`].
-    #[serde(default)]
-    pub plan_schema: u32,
     /// The number of the generation that the agent has begun to apply; 0 for none.
     pub generation: GenerationNumber,
     /// All replicas on the node, including those that are being stopped.
@@ -147,7 +143,6 @@ impl Heartbeat {
             cache: None,
             capacity,
             drivers: Vec::new(),
-            plan_schema: NEWEST_PLAN_SCHEMA,
             generation: GenerationNumber::NONE,
             replicas: Vec::new(),
             endpoints: BTreeMap::new(),

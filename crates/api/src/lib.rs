@@ -13,6 +13,7 @@ mod bounded;
 mod checked_text;
 mod clock;
 mod closure_peers;
+mod cluster_version;
 mod counters;
 mod dashboard;
 mod declaration;
@@ -84,6 +85,7 @@ pub use base::{BaseHistory, BaseRolloutAnswer, BaseStatus, NodeHistory, SystemEn
 pub use checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use clock::{ClockBound, ClockReport, ClockState, ServerTime};
 pub use closure_peers::{ClosurePeer, ClosurePeers};
+pub use cluster_version::ClusterVersion;
 pub use counters::{
     LastExit, NetworkCounters, NodeCounters, ProcessCounters, ReplicaCounters, ScrapeTargets, TargetGroup,
     VolumeCounters,

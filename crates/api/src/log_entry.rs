@@ -1,7 +1,6 @@
 use icefield_spec::Timestamp;
 
-/// The content type of a log in which each line begins with its time; see [`LogEntry`]. Agents and servers of earlier versions send
-/// the plain lines instead, as `text/plain; charset=utf-8`.
+/// The content type of a log in which each line begins with its time; see [`LogEntry`].
 pub const TIMED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
 
 /// A line of a log with times: `1798113600123 GET / 200`. The number is the time in milliseconds since 1970, or `-` if it is unknown.

@@ -71,7 +71,6 @@ pub struct RolloutHistory {
     /// The last rollouts, newest first. The first one is under way, or was the last.
     pub rollouts: Vec<RolloutEntry>,
     /// The revisions that an undo can go back to, newest first.
-    #[serde(default)]
     pub kept: Vec<Revision>,
     /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]

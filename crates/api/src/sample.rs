@@ -81,7 +81,6 @@ pub struct SampleOrder {
     /// The time until the next sample is due.
     pub next: Millis,
     /// The services on the node that have their own metrics.
-    #[serde(default)]
     pub scrape: BTreeMap<ServiceName, MetricsEndpoint>,
     /// The host and the port of another node's agent, to measure round trips to.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -34,8 +34,8 @@ pub struct ServerEntry {
 /// A server's answer when the leader asks for its condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerPresence {
-    /// The newest version of the log's commands that it can read.
-    pub commands: u32,
+    /// The newest cluster version that it supports.
+    pub supports: crate::ClusterVersion,
     /// The server's disk, if it is nearly full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<FullDisk>,

@@ -75,7 +75,6 @@ pub struct SessionEnd {
     /// The exit code; 128 + N if signal N ended the command.
     pub code: u8,
     /// True if the replica has ended, and the command with it.
-    #[serde(default)]
     pub replica_ended: bool,
 }
 

@@ -154,10 +154,8 @@ pub struct RolloutStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted: Option<u32>,
     /// The time since when it waits for its next step, is paused, or has ended, in milliseconds since 1970 (UTC).
-    #[serde(default)]
     pub since: Timestamp,
     /// The time when it started, in milliseconds since 1970 (UTC).
-    #[serde(default)]
     pub started: Timestamp,
 }
 

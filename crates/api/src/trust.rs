@@ -41,7 +41,6 @@ pub struct TrustAnswer {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<KnownServer>,
     /// The log index of the last change of servers that this list includes.
-    #[serde(default)]
     pub servers_as_of: LogIndex,
 }
 

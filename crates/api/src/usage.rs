@@ -12,7 +12,7 @@ pub struct Usage {
     pub schema: u32,
     /// The nodes whose agents have answered.
     pub nodes: Vec<NodeUsage>,
-    /// The nodes whose agents have not answered in time, or are of an earlier version.
+    /// The nodes whose agents have not answered in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<Name>,
 }

@@ -48,7 +48,7 @@ impl DevCluster {
         Ok(cluster)
     }
 
-    /// Starts a cluster by the command line alone, which earlier builds have too. Its client knows no server.
+    /// Starts a cluster by the command line alone, so that it works with any build. Its client knows no server.
     pub(crate) fn without_client(
         binary: PathBuf,
         path: &Path,

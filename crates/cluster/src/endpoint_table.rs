@@ -142,8 +142,7 @@ impl EndpointTable {
         };
         let is_known = watch.directory == Some(self.directory);
         let earlier = self.earlier.iter().find(|(revision, _)| watch.directory == Some(*revision));
-        let name_changes =
-            earlier.filter(|_| watch.takes_name_changes && !is_known).map(|(_, changes)| changes.clone());
+        let name_changes = earlier.filter(|_| !is_known).map(|(_, changes)| changes.clone());
         let names = (!is_known && name_changes.is_none()).then(|| Arc::clone(&self.encoded_names));
         let without_names = EndpointNews {
             cluster: self.cluster.clone(),
@@ -248,19 +247,17 @@ mod tests {
         for first in 0..6 {
             table.replace_directory(Revision::of(&first), true, Arc::new(names(first)));
         }
-        let news = |known: u32, takes_name_changes| {
+        let news = |known: u32| {
             let directory = Some(Revision::of(&known));
-            let news =
-                received(&table.news(&EndpointWatch { directory, takes_name_changes, ..EndpointWatch::default() }));
+            let news = received(&table.news(&EndpointWatch { directory, ..EndpointWatch::default() }));
             (news.names, news.name_changes)
         };
         for known in 1..5 {
-            let (None, Some(changes)) = news(known, true) else { panic!("{known} gets all names") };
+            let (None, Some(changes)) = news(known) else { panic!("{known} gets all names") };
             assert_eq!(changes.added.len(), 5 - known as usize);
             assert_eq!(changes.apply(&names(known)), names(5));
         }
-        assert_eq!(news(5, true), (None, None));
-        assert_eq!(news(0, true), (Some(names(5)), None), "one that is far behind");
-        assert_eq!(news(4, false), (Some(names(5)), None), "one of an earlier version");
+        assert_eq!(news(5), (None, None));
+        assert_eq!(news(0), (Some(names(5)), None), "one that is far behind");
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 /// The time for which a new line waits for earlier ones of replicas that were silent. Their clocks and connections differ a little.
 const REORDER_WINDOW: Duration = Duration::from_millis(200);
 
-/// The time after which a followed log that sends nothing counts as silent. Agents of earlier versions do not say that they are.
+/// The time after which a followed log that sends nothing counts as silent. A stalled agent must not hold up the others.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The most bytes of last lines that are kept until all logs have been read.

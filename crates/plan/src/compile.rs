@@ -4,10 +4,7 @@ use std::sync::Arc;
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
-use crate::{
-    Endpoint, GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, NAMESPACES_SCHEMA, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh,
-    PlannedReplica, PlannedUnit, RECEIVER_SCHEMA, SETTINGS_SCHEMA, SIZES_SCHEMA, TRAFFIC_SCHEMA,
-};
+use crate::{Endpoint, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
 
 /// The inputs of node plans, besides the placement.
 #[derive(Debug, Clone)]
@@ -80,12 +77,6 @@ pub fn node_plan<'a>(
             planned.service = replica.service.clone();
         }
         let uses = fleet.spec.used_services(&replica.service, &unit.unit);
-        if replica.service.namespace().is_some() || !uses.is_empty() {
-            plan.schema = plan.schema.max(NAMESPACES_SCHEMA);
-        }
-        if unit.unit.needs_newest_release() {
-            plan.schema = SETTINGS_SCHEMA;
-        }
         let wiring = PlannedReplica {
             revision: assignment.revision,
             ports: assignment.ports.clone(),
@@ -107,23 +98,12 @@ pub fn node_plan<'a>(
     let is_used = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
     let used = fleet.spec.log_sinks.iter().filter(|(_, sink)| is_used(sink));
     plan.log_sinks = used.map(|(name, sink)| (name.clone(), sink.clone())).collect();
-    if !plan.log_sinks.is_empty() {
-        plan.schema = LOG_SINKS_SCHEMA;
-    }
     plan.mesh = PlannedMesh::of(fleet.spec, &plan).map(Arc::new);
     if !plan.gateways.is_empty() || plan.mesh.is_some() {
         plan.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
-        plan.schema = GATEWAYS_SCHEMA;
-    }
-    if plan.units.values().any(|planned| planned.unit.autosize.is_some()) {
-        plan.schema = SIZES_SCHEMA;
-    }
-    if plan.mesh.iter().flat_map(|mesh| mesh.targets.values()).any(|target| target.prefers_own_node) {
-        plan.schema = TRAFFIC_SCHEMA;
     }
     if let Some(TimeSync::Gps(gps)) = fleet.spec.time_of(node) {
         plan.receiver = Some(gps.receiver.clone());
-        plan.schema = RECEIVER_SCHEMA;
     }
     plan
 }

@@ -14,11 +14,9 @@ pub struct PlanDiff {
     /// The system double before and after, if it changed.
     pub system: Option<(String, String)>,
     /// The NixOS system before and after, if it changed.
-    #[serde(default)]
     pub nixos: Option<(Option<StorePath>, Option<StorePath>)>,
     /// The settings for activating the NixOS system before and after, if both plans name a system and any setting other than
     /// the path changed.
-    #[serde(default)]
     pub activation: Option<(PlannedSystem, PlannedSystem)>,
     /// The replicas that changed, ordered by service and index.
     pub replicas: Vec<(ReplicaId, ReplicaChange)>,

@@ -22,8 +22,6 @@ pub use generation_number::GenerationNumber;
 pub use icefield_placement::ReplicaId;
 pub use mesh::PlannedMesh;
 pub use node_plan::{
-    GATEWAYS_SCHEMA, LOG_SINKS_SCHEMA, MOVES_SCHEMA, NAMESPACES_SCHEMA, NEWEST_PLAN_SCHEMA, NodePlan, PLAN_SCHEMA,
-    PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, RECEIVER_SCHEMA, RESTARTS_SCHEMA, SETTINGS_SCHEMA,
-    SIZES_SCHEMA, TRAFFIC_SCHEMA, VOLUMES_SCHEMA, VolumeFetch, VolumeSend,
+    NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, VolumeFetch, VolumeSend,
 };
 pub use volume_folder::{InvalidVolumeFolder, VolumeFolder};

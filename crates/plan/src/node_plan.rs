@@ -11,47 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PlannedMesh, VolumeFolder};
 
-/// The node plan schema version that every agent can read.
+/// The schema version of node plans. An agent refuses a plan with any other.
 pub const PLAN_SCHEMA: u32 = 1;
-
-/// The schema version that added [`PlannedReplica::volumes`].
-pub const VOLUMES_SCHEMA: u32 = 2;
-
-/// The schema version that added [`PlannedReplica::restart`].
-pub const RESTARTS_SCHEMA: u32 = 3;
-
-/// The schema version that added namespaces to the names of services, and [`PlannedReplica::uses`].
-pub const NAMESPACES_SCHEMA: u32 = 4;
-
-/// The schema version that added the settings of [`Unit::needs_newest_release`].
-pub const SETTINGS_SCHEMA: u32 = 5;
-
-/// The schema version that added [`PlannedReplica::folder`], [`NodePlan::sends`] and [`NodePlan::fetches`].
-pub const MOVES_SCHEMA: u32 = 6;
-
-/// The schema version that added [`NodePlan::log_sinks`].
-pub const LOG_SINKS_SCHEMA: u32 = 6;
-
-/// The schema version that added [`NodePlan::gateways`], [`NodePlan::mesh`] and [`NodePlan::zone`].
-pub const GATEWAYS_SCHEMA: u32 = 7;
-
-/// The schema version that added [`PlannedReplica::size`] and [`Unit::autosize`].
-pub const SIZES_SCHEMA: u32 = 8;
-
-/// The schema version that added [`icefield_spec::MeshTarget::prefers_own_node`].
-pub const TRAFFIC_SCHEMA: u32 = 9;
-
-/// The schema version that added [`NodePlan::receiver`].
-pub const RECEIVER_SCHEMA: u32 = 10;
-
-/// The newest schema version. Each plan uses the lowest version that can express it, so that older agents can read it as long as possible.
-pub const NEWEST_PLAN_SCHEMA: u32 = 10;
 
 /// Everything one node must have. Equal plans have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodePlan {
-    /// The schema version that a reader must support: from [`PLAN_SCHEMA`] to [`NEWEST_PLAN_SCHEMA`].
+    /// The schema version; see [`PLAN_SCHEMA`].
     pub schema: u32,
     /// The cluster's name.
     pub cluster: Name,

@@ -1,7 +1,7 @@
 use std::fmt;
 
 use icefield_placement::ReplicaId;
-use icefield_spec::Name;
+use icefield_spec::{Name, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +24,20 @@ impl VolumeFolder {
 
     /// Returns the folder that `replica` has as long as nothing else has it. `namespace` is that of its volumes.
     pub fn of(replica: &ReplicaId, namespace: Option<&Name>) -> Self {
+        Self::in_namespace(format!("{}-{}", replica.service.name(), replica.index), namespace)
+    }
+
+    /// Returns the directory that all attempts of `job` share. `namespace` is that of its volumes.
+    pub fn of_job(job: &ServiceName, namespace: Option<&Name>) -> Self {
+        Self::in_namespace(format!("{}-job", job.name()), namespace)
+    }
+
+    fn in_namespace(own: String, namespace: Option<&Name>) -> Self {
         // No name contains a dot or a tilde, so different replicas never have the same folder.
-        let own = format!("{}-{}", replica.service.name(), replica.index);
-        Self(namespace.map_or_else(|| own.clone(), |namespace| format!("{namespace}.{own}")))
+        match namespace {
+            Some(namespace) => Self(format!("{namespace}.{own}")),
+            None => Self(own),
+        }
     }
 
     /// Returns the folder with another number.

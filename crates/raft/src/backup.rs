@@ -89,6 +89,7 @@ pub fn restore(
     prepare: impl FnOnce(&mut State) -> Result<(), RestoreError>,
 ) -> Result<Restored, RestoreError> {
     let (position, mut state) = snapshot::decode(backup).map_err(RestoreError::Damaged)?;
+    state.check_supported().map_err(FolderError::from)?;
     let io = |source| FolderError::Io { path: disk.path(""), source };
     let names = disk.names().map_err(io)?;
     let logs = log::files(&**disk).map_err(io)?;
@@ -168,6 +169,7 @@ pub fn read_folder(disk: &Arc<dyn Disk>) -> Result<FolderContents, FolderError> 
             EntryPayload::Blank => {}
         }
     }
+    state.check_supported()?;
     let members = position.membership.membership().nodes().count();
     Ok(FolderContents {
         server: label.server,

@@ -1,15 +1,17 @@
 use std::io;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
 use super::folder_error::FolderError;
+use super::format::{Mismatch, mismatch};
 use super::log;
 use super::snapshot::SnapshotFile;
 use super::start::Start;
 
 /// The only folder format that this version reads and writes.
-const FORMAT: u32 = 3;
+const FORMAT_VERSION: u32 = 1;
 
 /// The name of the file that says which server and which group a folder belongs to.
 pub(super) const LABEL: &str = "server.json";
@@ -20,7 +22,7 @@ const REMOVED: &str = "removed";
 /// The label in a server's folder: the server and the group that the folder belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
-    format: u32,
+    format_version: u32,
     /// The server's name.
     pub(super) server: String,
     /// The server's number in the group.
@@ -30,6 +32,20 @@ pub(super) struct Label {
     /// The servers that formed the group together; empty if this server joined later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     founders: Vec<String>,
+}
+
+/// Checks, without writing anything, that this program can use the server directory `data`. A directory that is missing, or
+/// that belongs to no server yet, passes.
+///
+/// # Errors
+/// The directory has another format, or its label is damaged or unreadable.
+pub fn check_format(data: &Path) -> Result<(), FolderError> {
+    let path = data.join(LABEL);
+    match std::fs::read(&path) {
+        Ok(text) => Label::parse(data, &text).map(drop),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
+        Err(source) => Err(FolderError::Io { path, source }),
+    }
 }
 
 /// Returns true if the folder already belongs to a server.
@@ -71,14 +87,14 @@ impl Label {
             Start::Join { number, group } => (*number, group.clone(), Vec::new()),
             Start::Resume => return Err(FolderError::Empty { path: disk.path("") }),
         };
-        let label = Self { format: FORMAT, server: server.into(), number, group, founders };
+        let label = Self { format_version: FORMAT_VERSION, server: server.into(), number, group, founders };
         label.write(disk).map_err(io)?;
         Ok(label)
     }
 
     /// Returns the label for a group with this server alone.
     pub(super) fn alone(server: &str, group: String) -> Self {
-        Self { format: FORMAT, server: server.into(), number: 1, group, founders: vec![server.into()] }
+        Self { format_version: FORMAT_VERSION, server: server.into(), number: 1, group, founders: vec![server.into()] }
     }
 
     /// Reads the label of a folder that a server has used.
@@ -86,12 +102,12 @@ impl Label {
         let io = |source| FolderError::Io { path: disk.path(LABEL), source };
         let text = disk.read(LABEL).map_err(io)?;
         let text = text.ok_or_else(|| FolderError::Empty { path: disk.path("") })?;
-        Self::parse(disk, &text)
+        Self::parse(&disk.path(""), &text)
     }
 
     /// Parses the label of a used folder, and checks that this server may continue with the folder.
     fn parse_and_check(disk: &dyn Disk, text: &[u8], server: &str, start: &Start) -> Result<Self, FolderError> {
-        let label = Self::parse(disk, text)?;
+        let label = Self::parse(&disk.path(""), text)?;
         if label.server != server {
             let owner = label.server;
             let server = server.to_owned();
@@ -110,17 +126,17 @@ impl Label {
         }
     }
 
-    fn parse(disk: &dyn Disk, text: &[u8]) -> Result<Self, FolderError> {
+    fn parse(data: &Path, text: &[u8]) -> Result<Self, FolderError> {
         let damaged =
-            |error: serde_json::Error| FolderError::Damaged { path: disk.path(LABEL), reason: error.to_string() };
+            |error: serde_json::Error| FolderError::Damaged { path: data.join(LABEL), reason: error.to_string() };
         // The format is read first, by itself, because other formats may have other fields.
         let value: serde_json::Value = serde_json::from_slice(text).map_err(damaged)?;
-        match value.get("format").and_then(serde_json::Value::as_u64) {
-            Some(found) if found > u64::from(FORMAT) => {
-                Err(FolderError::Newer { path: disk.path(LABEL), found, reads: FORMAT })
+        match mismatch(&value, FORMAT_VERSION) {
+            Some(Mismatch::Newer(found)) => {
+                Err(FolderError::Newer { path: data.join(LABEL), found, reads: FORMAT_VERSION })
             }
-            Some(found) if found < u64::from(FORMAT) => Err(FolderError::Older { path: disk.path(LABEL), found }),
-            _ => serde_json::from_value(value).map_err(damaged),
+            Some(Mismatch::Unreleased) => Err(FolderError::Unreleased { path: data.into() }),
+            None => serde_json::from_value(value).map_err(damaged),
         }
     }
 
@@ -165,7 +181,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let (disk, group) = (disk(&home), form(&["a", "b"]));
         let label = home.path().join(LABEL);
-        fs::write(&label, r#"{"format": 4, "whatever": true}"#).unwrap();
+        fs::write(&label, r#"{"format_version": 2, "whatever": true}"#).unwrap();
         let error = Label::open(&disk, "a", &group).unwrap_err();
         assert!(error.to_string().contains("newer icefield"), "{error}");
         for junk in ["", "\u{0}\u{1}", "{}", "[1]"] {
@@ -175,17 +191,15 @@ mod tests {
     }
 
     #[test]
-    fn an_older_format_is_refused() {
+    fn a_directory_of_a_development_build_is_refused_whatever_its_number() {
         let home = tempfile::tempdir().unwrap();
-        for text in [r#"{"format": 1, "server": "a", "group": ["a"]}"#, r#"{"format": 2, "server": "a", "number": 1}"#]
-        {
-            fs::write(home.path().join(LABEL), text).unwrap();
-            let error = Label::open(&disk(&home), "a", &form(&["a"])).unwrap_err();
-            assert!(
-                matches!(error, FolderError::Older { .. }) && error.to_string().contains("icefield restore"),
-                "{error}"
-            );
-            assert!(matches!(Label::read(&disk(&home)), Err(FolderError::Older { .. })));
+        check_format(home.path()).unwrap();
+        for format in 1..=3 {
+            let label = serde_json::json!({ "format": format, "server": "a", "number": 1, "group": "g" });
+            fs::write(home.path().join(LABEL), label.to_string()).unwrap();
+            assert!(matches!(check_format(home.path()), Err(FolderError::Unreleased { .. })));
+            assert!(matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(FolderError::Unreleased { .. })));
+            assert!(matches!(Label::read(&disk(&home)), Err(FolderError::Unreleased { .. })));
         }
     }
 

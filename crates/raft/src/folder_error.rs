@@ -1,6 +1,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use icefield_cluster::state::UnsupportedVersion;
+
 /// The reason why a server's folder cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
@@ -17,17 +19,18 @@ pub enum FolderError {
         /// The newest format that this version reads.
         reads: u32,
     },
-    /// The folder has a format that this version no longer reads.
+    /// A development build from before the first release wrote the directory.
     #[error(
-        "{path} has format {found}, which this icefield no longer reads; start the icefield that wrote it, take a backup \
-         (`icefield backup`), and restore that into an empty folder with this one (`icefield restore`)"
+        "{path} was written by a development build from before the first release, whose format this icefield cannot read; \
+         nothing was changed: run that build, or move the directory away, create a new cluster and apply your files again"
     )]
-    Older {
-        /// The file that states the format.
+    Unreleased {
+        /// The directory.
         path: PathBuf,
-        /// The folder's format.
-        found: u64,
     },
+    /// The state belongs to a cluster of a newer version.
+    #[error(transparent)]
+    Unsupported(#[from] UnsupportedVersion),
     /// The folder belongs to another server.
     #[error("{path} holds the data of server {owner:?}; give server {server:?} a folder of its own")]
     Foreign {

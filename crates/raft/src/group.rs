@@ -78,7 +78,7 @@ pub enum GroupError {
 /// This server's part in a Raft group, whose servers agree on one state.
 pub struct Group {
     pub(super) raft: Raft,
-    pub(super) log: Mutex<Option<LogStore>>,
+    log: Mutex<Option<LogStore>>,
     shared: machine::Shared,
     proposer: Proposer,
     confirmer: Confirmer,
@@ -254,15 +254,22 @@ impl Group {
         self.shared.changes()
     }
 
-    /// Replicates a command and returns when this server has applied it. Only the leader can do this.
+    /// Replicates a command and returns when this server has applied it. Only the leader can do this. A command that needs a
+    /// newer cluster version is refused without entering the log.
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_space()?;
+        if let Err(refusal) = self.state().await.check_required_version(&command) {
+            return Ok(Applied::Refused(refusal));
+        }
         self.proposer.propose(&self.with_clock_error(command.into())).await
     }
 
     /// Does the same for a command that a client has asked for, but refuses it if too many commands are waiting.
     pub async fn try_propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         self.check_space()?;
+        if let Err(refusal) = self.state().await.check_required_version(&proposal.command) {
+            return Ok(Applied::Refused(refusal));
+        }
         self.proposer.try_propose(&self.with_clock_error(proposal)).await
     }
 

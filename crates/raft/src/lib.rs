@@ -7,7 +7,6 @@
 //!
 //! - `log` has the log and the vote in files, and the newest entries also in memory.
 //! - `machine` has the state in memory. On the disk, the state consists of a `snapshot` and the log entries after it.
-//! - `compact` purges the log at once. Otherwise, entries are purged only after enough newer ones have followed.
 //! - `folder` checks that a folder belongs to this server and its group. `backup` fills a folder for a new group.
 //! - `space` refuses changes while the disk is nearly full.
 //!
@@ -27,11 +26,11 @@
 
 mod backup;
 mod blocking;
-mod compact;
 mod confirm;
 mod disk;
 mod folder;
 mod folder_error;
+mod format;
 #[doc(hidden)]
 pub mod fuzz;
 mod group;
@@ -56,12 +55,14 @@ mod suite;
 mod timings;
 mod transport;
 mod types;
+#[cfg(test)]
+mod upgrade_tests;
 mod voters;
 
 pub use backup::{FolderContents, RestoreError, Restored, new_group, read_folder, recover, restore};
 pub use blocking::blocking;
 pub use disk::{Disk, DiskFile, DiskLock, FolderDisk};
-pub use folder::{is_used, mark_removed, was_removed};
+pub use folder::{check_format, is_used, mark_removed, was_removed};
 pub use folder_error::FolderError;
 pub use group::{Group, GroupConfig, GroupError};
 pub use leader::Leader;

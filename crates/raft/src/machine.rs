@@ -142,6 +142,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let sent = Bytes::clone(&bytes);
         let decoded = blocking(move || snapshot::decode(&sent)).await.unwrap_or_else(|error| Err(error.to_string()));
         let (position, state) = decoded.map_err(failed)?;
+        state.check_supported().map_err(|error| failed(error.to_string()))?;
         let written = self.file.write_when_space(&position, &bytes).await;
         written.map_err(|error| failed(format!("{} cannot be written: {error}", self.file.path().display())))?;
         self.replace(position, state).await;
@@ -226,7 +227,9 @@ fn apply(state: &mut Arc<State>, mut position: Position, entries: Vec<Entry>) ->
                     position.commands += 1;
                     state.apply(StateVersion::new(position.commands), command)
                 };
-                commands.into_iter().map(number).collect()
+                let applied = commands.into_iter().map(number).collect();
+                state.check_supported().map_err(|error| Box::new(IoError::apply(entry.log_id, &error).into()))?;
+                applied
             }
         };
         position.applied = Some(entry.log_id);

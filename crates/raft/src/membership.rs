@@ -8,8 +8,7 @@ use openraft::error::{ClientWriteError, RaftError};
 
 use super::group::Group;
 use super::members::Member;
-use super::presence;
-use super::rpc::{self, Rpc};
+use super::rpc::Rpc;
 use super::transport::Message;
 
 /// The maximum number of servers in a group: more make it slower and no safer.
@@ -175,26 +174,6 @@ impl Group {
         seats.iter().zip(answers).filter_map(|(seat, answer)| answer.map(|_| seat.member.name.clone())).collect()
     }
 
-    /// Returns true if every server of the group answers and knows all commands of this version.
-    pub async fn all_are_current(&self) -> bool {
-        let seats = self.seats();
-        let answers = self.ask_alive(&seats.iter().collect::<Vec<_>>()).await;
-        answers.into_iter().all(|answer| answer.is_some_and(|server| server.commands >= rpc::ALL_KINDS))
-    }
-
-    /// Returns true if some server of the group answers that it does not know all commands of this version. Such a
-    /// server would stop at the first one that it does not know.
-    pub async fn any_is_older(&self) -> bool {
-        self.any_is_before(rpc::ALL_KINDS).await
-    }
-
-    /// Returns true if some server of the group answers that it does not read version `commands` of the commands.
-    pub async fn any_is_before(&self, commands: u32) -> bool {
-        let seats = self.seats();
-        let answers = self.ask_alive(&seats.iter().collect::<Vec<_>>()).await;
-        answers.into_iter().flatten().any(|server| server.commands < commands)
-    }
-
     /// Asks all servers of the group for their condition; `None` stands for a server that does not answer.
     pub async fn ask_all(&self) -> Vec<(Seat, Option<ServerPresence>)> {
         let seats = self.seats();
@@ -205,12 +184,12 @@ impl Group {
     /// Asks servers for their condition; `None` stands for a server that does not answer.
     async fn ask_alive(&self, seats: &[&Seat]) -> Vec<Option<ServerPresence>> {
         let ask = |seat: &&Seat| {
-            let body = vec![presence::ALL.into()];
-            let message = Message { to: seat.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body };
+            let message =
+                Message { to: seat.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
             let answer = (seat.number != self.number()).then(|| self.transport.ask(message, ANSWER_TIMEOUT));
             async move {
                 match answer {
-                    Some(answer) => answer.await.ok().map(|body| presence::read(&body)),
+                    Some(answer) => serde_json::from_slice(&answer.await.ok()?).ok(),
                     None => Some(self.presence()),
                 }
             }

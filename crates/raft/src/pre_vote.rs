@@ -18,8 +18,7 @@ use super::rpc::Rpc;
 use super::timings::Timings;
 use super::types::{Membership, Raft, Vote};
 
-/// The body of an [`Rpc::Alive`] that asks if the receiver hears from a leader. The answer is `true` or `false`. Earlier versions
-/// answer something else, which counts as `false`.
+/// The body of an [`Rpc::Alive`] that asks if the receiver hears from a leader. The answer is `true` or `false`.
 pub(super) const QUESTION: &[u8] = b"leader";
 
 /// This server's contact with its leader.
@@ -120,8 +119,8 @@ impl PreVote {
         let ask = |number| {
             let client = self.network.client(membership.get_node(&number)?);
             Some(async move {
-                let answer = client.send::<serde_json::Value>(Rpc::Alive, vec![QUESTION.into()], self.timings.election);
-                answer.await.is_ok_and(|has_leader| has_leader != true).then_some(number)
+                let answer = client.send::<bool>(Rpc::Alive, vec![QUESTION.into()], self.timings.election);
+                answer.await.is_ok_and(|has_leader| !has_leader).then_some(number)
             })
         };
         let (mut answers, mut missing) =

@@ -43,18 +43,6 @@ pub const GROUP_HEADER: &str = "icefield-group";
 /// The header with the name of the server that the message is for.
 pub const TO_HEADER: &str = "icefield-to";
 
-/// The version of the commands in the log. It rises with each new kind of command and each new effect of an existing
-/// one, because these may be used only when all servers know them. Servers report their version in the answer to
-/// [`Rpc::Alive`]; the first versions reported nothing.
-pub(super) const COMMANDS_VERSION: u32 = 16;
-
-/// The first version that reads every kind of command. Version 4 changes how the state stores their outcomes, version 5
-/// the names of services, version 6 reads more settings of them, version 7 moves volumes and reads log sinks, version 8
-/// reads the settings of containers and virtual machines, version 9 lets machines join pools, version 10 has
-/// the declarations of teams, version 11 has gateways, version 13 evacuates nodes and reads declared traffic, version 14
-/// records measured traffic, and version 15 the errors of clocks.
-pub(super) const ALL_KINDS: u32 = 3;
-
 /// The reason why a server refuses another server's message.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {

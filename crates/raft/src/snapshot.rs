@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_cluster::State;
-use icefield_cluster::state::{NAMED, TYPED};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
 use super::folder_error::FolderError;
+use super::format::{Mismatch, mismatch};
 use super::types::{LogId, Membership};
 use crate::blocking::blocking;
 
@@ -27,38 +27,22 @@ pub(super) struct Position {
 /// The first line of a snapshot. The second line is the hash of everything else, and the state follows.
 #[derive(Debug, Serialize, Deserialize)]
 struct Header {
-    format: u32,
+    format_version: u32,
     applied: Option<LogId>,
     membership: Membership,
     commands: u64,
-    /// The BLAKE3 hash of the state, up to format 2. There, the state follows on the second line. Folders of format 3
-    /// may have such a snapshot, because a server did not write it anew when it converted a folder of format 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    hash: Option<String>,
 }
 
-/// The newest snapshot format that this version reads.
-const FORMAT: u32 = 5;
-
-/// Returns the format of a snapshot of `state`. Format 4 differs from 3 only in that versions which cannot read events
-/// and refusals as data refuse it by its number, and say that a newer one wrote it. So does 5 for versions which cannot
-/// read names of services with namespaces.
-fn format(state: &State) -> u32 {
-    match state.commands {
-        NAMED.. => 5,
-        TYPED.. => 4,
-        _ => 3,
-    }
-}
+/// The format of snapshots and backups.
+const FORMAT_VERSION: u32 = 1;
 
 /// Encodes a snapshot: a line of JSON that describes it, a line with its hash, then the state.
 pub(super) fn encode(position: &Position, state: &State) -> io::Result<Bytes> {
     let header = Header {
-        format: format(state),
+        format_version: FORMAT_VERSION,
         applied: position.applied,
         membership: position.membership.clone(),
         commands: position.commands,
-        hash: None,
     };
     let mut bytes = serde_json::to_vec(&header)?;
     // The hash is filled in afterwards, because a copy of the state's text may take hundreds of megabytes.
@@ -89,18 +73,20 @@ pub(super) fn decode_position(bytes: &[u8]) -> Result<Position, String> {
 
 fn split(bytes: &[u8]) -> Result<(Header, &[u8]), String> {
     let (first, rest) = line(bytes).ok_or("it has no first line")?;
-    let header: Header = serde_json::from_slice(first).map_err(|error| format!("its first line: {error}"))?;
-    if header.format > FORMAT {
-        return Err(format!("it has format {}, written by a newer icefield", header.format));
-    }
-    let (is_whole, state) = match &header.hash {
-        Some(hash) if header.format < 3 => (blake3::hash(rest).to_hex().as_str() == hash, rest),
-        _ => {
-            let (second_line, state) = line(rest).ok_or("it has no second line")?;
-            (hash(first, state).as_bytes() == second_line, state)
+    let malformed = |error| format!("its first line: {error}");
+    let header = serde_json::from_slice(first).map_err(malformed)?;
+    match mismatch(&header, FORMAT_VERSION) {
+        Some(Mismatch::Newer(found)) => return Err(format!("it has format {found}, written by a newer icefield")),
+        Some(Mismatch::Unreleased) => {
+            let reason = "it was written by a development build from before the first release; restore it with that build, \
+                or create a new cluster and apply your files again";
+            return Err(reason.into());
         }
-    };
-    if !is_whole {
+        None => {}
+    }
+    let header = serde_json::from_value(header).map_err(malformed)?;
+    let (second_line, state) = line(rest).ok_or("it has no second line")?;
+    if hash(first, state).as_bytes() != second_line {
         return Err("its content does not match its hash".into());
     }
     Ok((header, state))
@@ -181,6 +167,7 @@ impl SnapshotFile {
             Some(bytes) => {
                 let damaged = |reason| FolderError::Damaged { path: self.path(), reason };
                 let (position, state) = decode(&bytes).map_err(damaged)?;
+                state.check_supported()?;
                 *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = position.applied;
                 Ok((position, state))
             }
@@ -214,22 +201,10 @@ mod tests {
     }
 
     #[test]
-    fn versions_before_typed_events_refuse_the_format() {
-        let number = |commands| {
-            let state = State { commands, ..State::default() };
-            split(&encode(&Position::default(), &state).unwrap()).unwrap().0.format
-        };
-        assert_eq!([number(3), number(4), number(5)], [3, 4, 5]);
-    }
-
-    #[test]
-    fn a_snapshot_of_format_2_is_read() {
-        let state = serde_json::to_vec(&State { version: StateVersion::new(7), ..State::default() }).unwrap();
-        let hash = Some(blake3::hash(&state).to_hex().to_string());
-        let header = Header { format: 2, applied: None, membership: Membership::default(), commands: 9, hash };
-        let bytes = [&serde_json::to_vec(&header).unwrap()[..], b"\n", &state].concat();
-        let (position, read) = decode(&bytes).unwrap();
-        assert_eq!((position.commands, read.version.get()), (9, 7));
-        assert!(decode(&bytes[..bytes.len() - 1]).is_err());
+    fn a_snapshot_of_another_format_is_refused() {
+        let error = |header: &str| decode(format!("{header}\n\n{{}}").as_bytes()).unwrap_err();
+        assert!(error(r#"{"format":1}"#).contains("before the first release"));
+        assert!(error(r#"{"format":5}"#).contains("before the first release"));
+        assert!(error(r#"{"format_version":2}"#).contains("newer icefield"));
     }
 }

@@ -63,7 +63,7 @@ fn take_over(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_
         RestoreSecrets::Drop => None,
     };
     let Some((key, server)) = opened else {
-        let is_needed = !state.secrets.records.is_empty() || state.trust.is_sealed();
+        let is_needed = !state.secrets.records.is_empty() || !state.trust.is_empty();
         if is_needed && matches!(with, RestoreSecrets::Required) {
             return Err(refused(RecoveryError::NoKey(state.secrets.records.len())));
         }

@@ -29,8 +29,8 @@ use crate::relay::Relay;
 use crate::roster::{self, PeerReports, Search, stay_known};
 use crate::runtimes::Runtimes;
 use crate::security::{
-    AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust,
-    forget_plain_keys, prepare, show_key, write_audit, write_down,
+    AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust, prepare,
+    show_key, write_audit, write_down,
 };
 use crate::vault::{self, Vault};
 
@@ -150,6 +150,8 @@ impl Server {
     pub async fn start_on(listener: TcpListener, config: ServerConfig) -> Result<Self, StartError> {
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
         check(&config.security, address)?;
+        // This comes before everything that writes to the directory.
+        icefield_raft::check_format(&config.data).map_err(GroupError::from)?;
         let api = own_url(&config, address)?;
         let clock = Clock::start();
         // Separate connections keep a large message to a server from holding up heartbeats to it.
@@ -274,7 +276,6 @@ impl Server {
         if let Some(PreparedIdentity { keyring, folder, unwritten }) = prepared {
             let (mark_sender, mark) = watch::channel(None);
             tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), mark_sender));
-            tasks.spawn(forget_plain_keys(Arc::clone(&group), data.clone()));
             tasks.spawn(roster::keep(Arc::clone(&group), roster_sender));
             tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, peer_reports }.run());
             let client = Client::over(http, [app.api.clone()]);

@@ -152,7 +152,6 @@ impl Agent {
             cache: None,
             capacity: Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None },
             drivers: vec!["exec".parse().expect("a name")],
-            plan_schema: icefield_plan::NEWEST_PLAN_SCHEMA,
             generation: machine.number(),
             replicas: machine.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
             endpoints: BTreeMap::new(),

@@ -19,7 +19,7 @@ impl Privilege {
 
     /// Returns the entry in an agent's list of drivers that allows this there.
     ///
-    /// Servers of earlier versions refuse a heartbeat with an entry that is neither a user nor a [`Name`]. So the few groups
+    /// Servers refuse a heartbeat with an entry that is neither a user nor a [`Name`]. So the few groups
     /// whose names cannot be part of one are listed by a hash.
     pub fn driver(&self) -> String {
         match self {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_entry_is_one_that_earlier_servers_accept() {
+    fn every_entry_is_a_valid_name() {
         let group = |text: &str| Privilege::Group(text.parse().unwrap());
         assert_eq!(group("ssl-cert").driver(), "group-ssl-cert");
         assert_eq!(group("1500").driver(), "group-1500");

@@ -104,15 +104,6 @@ impl Probe {
             Self::Exec { .. } => None,
         }
     }
-
-    /// True if agents of earlier releases do not know this kind of check.
-    pub fn needs_newest_release(&self) -> bool {
-        match self {
-            Self::Http { http, .. } => !http.is_default(),
-            Self::Grpc { .. } => true,
-            Self::Tcp { .. } | Self::Exec { .. } => false,
-        }
-    }
 }
 
 fn is_default_http(http: &HttpCheck) -> bool {

@@ -1,4 +1,4 @@
-//! The names of services and jobs with and without their namespaces.
+//! Qualifies the names of services and jobs with their namespaces.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,16 @@ use crate::{Job, Name, Service, ServiceName, Spec};
 pub struct SameName(pub ServiceName);
 
 impl Spec {
-    /// Names each service and job with its namespace. Files and servers of earlier versions give the namespace only in the
-    /// field `namespace`, so whoever reads a spec from elsewhere calls this first.
+    /// Names each service and job with its namespace. A spec in JSON may give the namespace only in the field `namespace`,
+    /// so whoever reads a spec from elsewhere calls this first.
     ///
     /// # Errors
     /// One is declared in both forms. The spec is then unchanged.
     pub fn with_namespaces(&mut self) -> Result<(), SameName> {
-        self.rename(|name, namespace| match name.namespace() {
+        let new = |name: &ServiceName, namespace: Option<&Name>| match name.namespace() {
             Some(_) => name.clone(),
             None => name.in_namespace(namespace),
-        })
-    }
-
-    /// Names each service and job without its namespace, as servers of earlier versions do.
-    ///
-    /// # Errors
-    /// Two namespaces have one of the same name. The spec is then unchanged.
-    pub fn without_namespaces(&mut self) -> Result<(), SameName> {
-        self.rename(|name, _| name.in_namespace(None))
-    }
-
-    fn rename(&mut self, new: impl Fn(&ServiceName, Option<&Name>) -> ServiceName) -> Result<(), SameName> {
+        };
         let services = renamed(&self.services, |name, service: &Service| new(name, service.namespace.as_ref()))?;
         let jobs = renamed(&self.jobs, |name, job: &Job| new(name, job.namespace.as_ref()))?;
         if let Some(services) = services {
@@ -82,16 +71,10 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_stand_for_each_other() {
-        let old = spec(&[("db", None), ("web", Some("shop"))]);
-        let mut new = old.clone();
-        new.with_namespaces().unwrap();
-        assert_eq!(new, spec(&[("db", None), ("shop/web", Some("shop"))]));
-        let mut back = new.clone();
-        back.without_namespaces().unwrap();
-        assert_eq!(back, old);
-        let mut two = spec(&[("shop/web", Some("shop")), ("web", None)]);
-        assert_eq!(two.without_namespaces(), Err(SameName(name("web").into())));
+    fn names_get_their_namespaces() {
+        let mut declared = spec(&[("db", None), ("web", Some("shop"))]);
+        declared.with_namespaces().unwrap();
+        assert_eq!(declared, spec(&[("db", None), ("shop/web", Some("shop"))]));
         let mut twice = spec(&[("shop/web", Some("shop")), ("web", Some("shop"))]);
         assert_eq!(twice.with_namespaces(), Err(SameName("shop/web".parse().unwrap())));
     }

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_stored_as_the_plain_number_that_earlier_releases_wrote() {
+    fn it_is_stored_as_a_plain_number() {
         let json = r#"{"2":[10],"10":[2]}"#;
         let map: BTreeMap<ReplicaIndex, Vec<ReplicaIndex>> = serde_json::from_str(json).unwrap();
         assert_eq!(map[&ReplicaIndex::new(2)], [ReplicaIndex::new(10)]);

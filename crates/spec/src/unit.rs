@@ -165,17 +165,6 @@ impl Unit {
         user.chain(self.process.privileges()).collect()
     }
 
-    /// True if the unit has a setting that version 5 of the commands and version 4 of the plans do not know, so that
-    /// servers and agents of earlier releases cannot read it.
-    pub fn needs_newest_release(&self) -> bool {
-        matches!(self.run, Run::Package { .. })
-            || self.stop.is_some()
-            || !self.process.is_default()
-            || !self.restart.is_default()
-            || self.ports.values().any(|port| matches!(port, Port::Tcp(_) | Port::Udp(_)))
-            || self.health.as_ref().is_some_and(|health| health.probe.needs_newest_release())
-    }
-
     /// Returns the revision of a service with this unit.
     pub fn revision(&self) -> Revision {
         Revision::of(self)

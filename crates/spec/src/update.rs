@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_before_there_were_others_is_a_rolling_update() {
+    fn a_rolling_update_leaves_its_defaults_out_of_the_json() {
         let text = r#"{"kind":"rolling","max_unavailable":2,"healthy_for":"5s","deadline":"1m","rollback":false}"#;
         let update: Update = serde_json::from_str(text).unwrap();
         assert_eq!((update.kind, update.max_unavailable, update.max_surge), (Strategy::Rolling, 2, 0));

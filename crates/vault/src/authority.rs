@@ -1,6 +1,6 @@
 use icefield_pki::{Authority, Fingerprint};
 
-use super::{AuthorityKey, AuthorityRecord, ClusterKey, Sealed, VaultError};
+use super::{AuthorityRecord, ClusterKey, Sealed, VaultError};
 
 /// Returns the name under which an authority's key is sealed, so that it cannot be opened as anything else. It cannot
 /// clash with a secret's name, because those have no spaces.
@@ -16,18 +16,7 @@ impl ClusterKey {
     pub fn seal_authority(&self, authority: &Authority) -> Result<AuthorityRecord, VaultError> {
         let key = authority.key().as_bytes().to_vec().into();
         let sealed = self.seal(&name(authority.fingerprint()), &key)?;
-        Ok(AuthorityRecord { certificate: authority.certificate().clone(), key: AuthorityKey::Sealed(sealed) })
-    }
-
-    /// Returns an authority's private key in its sealed form. A key in plain text is sealed.
-    ///
-    /// # Errors
-    /// The system gives no random numbers.
-    pub fn sealed_authority(&self, record: &AuthorityRecord) -> Result<Sealed, VaultError> {
-        match &record.key {
-            AuthorityKey::Sealed(sealed) => Ok(sealed.clone()),
-            AuthorityKey::Plain(text) => self.seal(&name(record.fingerprint()), &text.as_bytes().to_vec().into()),
-        }
+        Ok(AuthorityRecord { certificate: authority.certificate().clone(), key: sealed })
     }
 
     /// Opens an authority's private key.
@@ -35,25 +24,16 @@ impl ClusterKey {
     /// # Errors
     /// The key was sealed with another cluster key, or is damaged.
     pub fn open_authority(&self, record: &AuthorityRecord) -> Result<Authority, VaultError> {
-        let key = match &record.key {
-            AuthorityKey::Plain(key) => key.clone(),
-            AuthorityKey::Sealed(sealed) => {
-                let opened = self.open(&name(record.fingerprint()), sealed)?;
-                opened.text().ok_or(VaultError::Damaged)?.to_owned()
-            }
-        };
+        let opened = self.open(&name(record.fingerprint()), &record.key)?;
+        let key = opened.text().ok_or(VaultError::Damaged)?.to_owned();
         Authority::new(record.certificate.clone(), key).map_err(|_| VaultError::Damaged)
     }
 
-    /// Wraps the data key of an authority's private key with `next` instead; `None` if the private key is in plain
-    /// text.
+    /// Wraps the data key of an authority's private key with `next` instead.
     ///
     /// # Errors
     /// The same as for [`Self::open`].
-    pub fn rewrap_authority(&self, record: &AuthorityRecord, next: &Self) -> Result<Option<Sealed>, VaultError> {
-        match &record.key {
-            AuthorityKey::Sealed(sealed) => self.rewrap(&name(record.fingerprint()), sealed, next).map(Some),
-            AuthorityKey::Plain(_) => Ok(None),
-        }
+    pub fn rewrap_authority(&self, record: &AuthorityRecord, next: &Self) -> Result<Sealed, VaultError> {
+        self.rewrap(&name(record.fingerprint()), &record.key, next)
     }
 }

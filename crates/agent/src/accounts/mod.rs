@@ -147,11 +147,6 @@ impl Accounts {
         self.users != ServiceUsers::Agent
     }
 
-    /// Keeps the user of a service that has another name now.
-    pub(crate) fn rename(&self, from: &ServiceName, to: &ServiceName) {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner).rename(from, to);
-    }
-
     /// Returns entries for the agent's list of drivers, so that only services with allowed users, groups and capabilities are placed
     /// on its node.
     pub(crate) fn drivers(&self) -> Vec<String> {

@@ -88,16 +88,6 @@ impl Numbers {
         Ok(number)
     }
 
-    /// Keeps the number of a service without volumes that has another name now.
-    pub(super) fn rename(&mut self, from: &ServiceName, to: &ServiceName) {
-        if let Some(number) = self.known.remove(&without_volumes(from)) {
-            self.known.entry(without_volumes(to)).or_insert(number);
-            if let Err(error) = record::write(&self.home.users(), &self.known, Durability::PowerLoss) {
-                tracing::warn!(service = %to, %error, "it may get another user when the agent is started anew");
-            }
-        }
-    }
-
     fn free(&self, service: &ServiceName, passwd: &Passwd) -> Option<u32> {
         let taken: BTreeSet<u32> = self.known.values().chain(&self.unknown).copied().collect();
         let first = *NUMBERS.start();

@@ -113,7 +113,6 @@ impl AgentLoop {
                 }
             }
             RenderPurpose::Update { run: number } => {
-                let id = self.runs.current_id(id, number);
                 // A newer run has its own files.
                 let Some(run) = self.runs.get_numbered(&id, number).filter(|run| run.process.is_some()) else { return };
                 run.rendered_from = files.is_ok().then_some(rendered_from);

@@ -8,7 +8,6 @@ mod log_sinks;
 mod memory;
 mod mesh;
 mod preparations;
-mod renamed;
 mod renderer;
 mod replicas;
 mod report;
@@ -305,7 +304,6 @@ impl AgentLoop {
             self.copies.follow(&plan.fetches);
             self.clock.iter().for_each(|clock| clock.set_receiver(plan.receiver.as_ref()));
         }
-        self.rename_replicas();
         if let Some(plan) = self.generation.plan() {
             self.meter.facts().follow(plan, &self.launcher.home, &self.state);
         }

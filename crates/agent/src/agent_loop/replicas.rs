@@ -70,7 +70,6 @@ impl AgentLoop {
 
     pub(super) fn on_run_event(&mut self, NumberedRunEvent { id, run: number, event }: NumberedRunEvent) {
         let now = self.now();
-        let id = self.runs.current_id(id, number);
         let Some(run) = self.runs.get_numbered(&id, number) else { return };
         match event {
             RunEvent::Started(process) => {
@@ -122,7 +121,6 @@ impl AgentLoop {
     }
 
     pub(super) fn on_check_result(&mut self, CheckedRun { id, run, result, health }: CheckedRun) {
-        let id = self.runs.current_id(id, run);
         if self.runs.get_numbered(&id, run).is_some() {
             self.state.on_event(&id, Event::Checked { result, health }, self.now());
         }

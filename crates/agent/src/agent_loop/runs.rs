@@ -55,23 +55,6 @@ impl Runs {
         self.runs.get_mut(id).filter(|run| run.order.run == number)
     }
 
-    /// Returns the current name of the replica whose run `number` was started as `id`.
-    pub(super) fn current_id(&self, id: ReplicaId, number: u64) -> ReplicaId {
-        if self.runs.get(&id).is_some_and(|run| run.order.run == number) {
-            return id;
-        }
-        let renamed = self.runs.iter().find(|(_, run)| run.order.run == number && run.order.replica == id);
-        renamed.map_or(id, |(current, _)| current.clone())
-    }
-
-    /// Gives the run of a replica another name, under which its folder is `home`.
-    pub(super) fn rename(&mut self, from: &ReplicaId, to: &ReplicaId, home: ReplicaHome) {
-        if let Some(mut run) = self.runs.remove(from) {
-            run.home = home;
-            self.runs.insert(to.clone(), run);
-        }
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ReplicaId, &Run)> {
         self.runs.iter()
     }

@@ -28,7 +28,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits the number of logs that are searched at the same time, so that most processors are left to the replicas.
 static SEARCHES: Semaphore = Semaphore::const_new(2);
 
-/// The options of a request for a log. Agents of earlier versions know only the first two, and ignore the others.
+/// The options of a request for a log.
 #[derive(Debug, Deserialize)]
 pub(super) struct LogQuery {
     tail: Option<u64>,

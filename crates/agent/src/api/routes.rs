@@ -2,16 +2,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
-use axum::routing::{delete, get};
+use axum::routing::get;
 use icefield_api::{ErrorBody, ErrorCode, PastGeneration, VolumeSize};
 use icefield_archive::size_of;
-use icefield_plan::{ReplicaId, VolumeFolder};
-use icefield_spec::{Bytes, Name, ReplicaIndex, ServiceName};
+use icefield_plan::VolumeFolder;
+use icefield_spec::Bytes;
 use rustix::fs::statvfs;
-use serde::Deserialize;
 
 use super::log_route::logs;
 use crate::SystemConfig;
@@ -28,8 +27,6 @@ pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
         .route("/v1/reach", get(try_handshake))
         .route("/v1/replicas/{service}/{index}/logs", get(logs))
         .route("/v1/volume-folders/{folder}", get(volume_size).delete(remove_folder))
-        .route("/v1/volumes/{service}", delete(remove_job_volumes))
-        .route("/v1/volumes/{service}/{index}", delete(remove_volumes))
         .route(
             "/v1/generations/{number}",
             get(async move |Path(number): Path<String>| generation(source, number).await),
@@ -37,7 +34,7 @@ pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
         .fallback(async || {
             error_response(
                 ErrorCode::NotFound,
-                "an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volumes/SERVICE/INDEX and /v1/generations/NUMBER",
+                "an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volume-folders/NAME and /v1/generations/NUMBER",
             )
         })
         .method_not_allowed_fallback(async || error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes"))
@@ -84,44 +81,9 @@ async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String
     Json(PastGeneration { schema: icefield_api::SCHEMA, generation, closure }).into_response()
 }
 
-#[derive(Debug, Deserialize)]
-struct VolumeQuery {
-    namespace: Option<Name>,
-}
-
-/// Removes the volumes of a replica that is no longer on this node.
-async fn remove_volumes(
-    State(home): State<Home>,
-    Path((service, index)): Path<(String, ReplicaIndex)>,
-    Query(query): Query<VolumeQuery>,
-) -> Response {
-    remove(home, &service, index, false, query).await
-}
-
-/// Removes the volumes of a job.
-async fn remove_job_volumes(
-    State(home): State<Home>,
-    Path(job): Path<String>,
-    Query(query): Query<VolumeQuery>,
-) -> Response {
-    remove(home, &job, ReplicaIndex::new(0), true, query).await
-}
-
-async fn remove(home: Home, service: &str, index: ReplicaIndex, once: bool, query: VolumeQuery) -> Response {
-    let Ok(service) = ServiceName::from_file_name(service) else {
-        return error_response(ErrorCode::Invalid, "volumes are named like /v1/volumes/db/0 or /v1/volumes/shop.db/0");
-    };
-    let folder = home.volumes_of(&ReplicaId::new(service, index), once, query.namespace.as_ref());
-    remove_volumes_in(home, folder).await
-}
-
 /// Removes the volumes in a folder that is named.
 async fn remove_folder(State(home): State<Home>, Path(folder): Path<VolumeFolder>) -> Response {
     let folder = home.volume_folder(&folder);
-    remove_volumes_in(home, folder).await
-}
-
-async fn remove_volumes_in(home: Home, folder: PathBuf) -> Response {
     let remove = move || removal::remove(&home, folder);
     match tokio::task::spawn_blocking(remove).await {
         Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),

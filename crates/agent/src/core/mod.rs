@@ -30,8 +30,7 @@ pub(crate) struct Incarnation {
     pub(crate) revision: Revision,
     pub(crate) ports: BTreeMap<Name, u16>,
     pub(crate) address: String,
-    /// The namespace whose volumes it uses. `None` in records of agents that did not separate volumes by namespace: those runs use
-    /// folders without a namespace.
+    /// The namespace whose volumes it uses, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) volumes: Option<Name>,
     /// See [`PlannedReplica::folder`].

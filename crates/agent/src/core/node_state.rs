@@ -75,16 +75,6 @@ impl NodeState {
         Some(self.replicas.get(id)?.incarnation.as_ref()?.revision)
     }
 
-    /// Gives a replica another name. Nothing else about it changes.
-    pub(crate) fn rename(&mut self, from: &ReplicaId, to: &ReplicaId) {
-        if let Some(replica) = self.replicas.remove(from) {
-            self.replicas.insert(to.clone(), replica);
-        }
-        if let Some(message) = self.messages.remove(from) {
-            self.messages.insert(to.clone(), message);
-        }
-    }
-
     /// Makes a running replica restart.
     pub(crate) fn restart(&mut self, id: &ReplicaId) {
         if let Some(replica) = self.replicas.get_mut(id) {

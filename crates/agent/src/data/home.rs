@@ -1,5 +1,4 @@
 use std::io;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use icefield_cache::UnpackedPackages;
@@ -11,6 +10,7 @@ use crate::core::Incarnation;
 /// The layout of an agent's data folder.
 ///
 /// ```text
+/// format.json            the version of this layout
 /// agent.lock             locked as long as the agent runs
 /// users.json             the user number of each service
 /// generation.json        the newest generation
@@ -76,6 +76,10 @@ impl Home {
 
     pub(crate) fn root(&self) -> &Path {
         &self.root
+    }
+
+    pub(crate) fn format(&self) -> PathBuf {
+        self.root.join("format.json")
     }
 
     pub(crate) fn lock(&self) -> PathBuf {
@@ -162,15 +166,8 @@ impl Home {
     /// Returns the folder of the volumes that `id` has in `namespace`. All attempts of a job share one folder, and no replica's
     /// folder has the same name.
     pub(crate) fn volumes_of(&self, id: &ReplicaId, once: bool, namespace: Option<&Name>) -> PathBuf {
-        let owner = match once {
-            true => format!("{}-job", id.service.name()),
-            false => format!("{}-{}", id.service.name(), id.index),
-        };
-        // No name contains a dot, so folders of different namespaces never collide.
-        self.volumes().join(match namespace {
-            Some(namespace) => format!("{namespace}.{owner}"),
-            None => owner,
-        })
+        let name = if once { VolumeFolder::of_job(&id.service, namespace) } else { VolumeFolder::of(id, namespace) };
+        self.volume_folder(&name)
     }
 
     /// Returns the folder of the volumes that `id` uses as `incarnation`.
@@ -232,7 +229,7 @@ impl Home {
         let mut known = Vec::new();
         for entry in folder {
             let entry = entry?;
-            // A link is the former name of a folder.
+            // The agent creates no links here, and must not follow one.
             if entry.file_type()?.is_symlink() {
                 continue;
             }
@@ -243,35 +240,6 @@ impl Home {
         }
         known.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(known)
-    }
-
-    /// Renames the folders of a replica. Its process still uses the former paths, so links stay there.
-    pub(crate) fn rename(&self, from: &ReplicaId, to: &ReplicaId) -> io::Result<()> {
-        let folders = [(self.private_of(from), self.private_of(to)), (self.replica(from).root, self.replica(to).root)];
-        for (from, to) in folders {
-            match std::fs::rename(&from, &to) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                renamed => renamed?,
-            }
-            symlink(to.file_name().unwrap_or_default(), &from)?;
-        }
-        Ok(())
-    }
-
-    /// Returns the replica whose folder was once called like that of `id`, and whose process still uses that name.
-    pub(crate) fn former_owner(&self, id: &ReplicaId) -> Option<ReplicaId> {
-        std::fs::read_link(self.replica(id).root).ok()?.to_str().and_then(replica_of)
-    }
-
-    /// Removes the links that [`Self::rename`] has left for `id`, because its process has ended.
-    pub(crate) fn forget_former_name(&self, id: &ReplicaId) {
-        let former = ReplicaId::new(id.service.in_namespace(None), id.index);
-        if former != *id && self.former_owner(&former).as_ref() == Some(id) {
-            for link in [self.private_of(&former), self.replica(&former).root] {
-                // A link that stays is removed at the next start.
-                let _ = std::fs::remove_file(link);
-            }
-        }
     }
 }
 
@@ -360,23 +328,6 @@ impl ReplicaHome {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_renamed_folder_is_also_at_its_former_path_until_its_process_ends() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
-        let [old, new] = ["web/0", "shop/web/0"].map(|text| text.parse::<ReplicaId>().unwrap());
-        std::fs::create_dir_all(home.replica(&old).root()).unwrap();
-        home.rename(&old, &new).unwrap();
-        std::fs::write(home.replica(&old).log(), "x").unwrap();
-        assert!(home.replica(&new).log().exists());
-        assert_eq!(home.former_owner(&old), Some(new.clone()));
-        let known = || home.known_replicas().unwrap().into_iter().map(|(id, _)| id).collect::<Vec<_>>();
-        assert_eq!(known(), std::slice::from_ref(&new));
-        home.forget_former_name(&new);
-        assert!(!home.replica(&old).root().exists());
-        assert_eq!((home.former_owner(&old), known()), (None, vec![new]));
-    }
 
     #[test]
     fn a_folder_names_its_replica() {

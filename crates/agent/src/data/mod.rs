@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod disk;
+pub(crate) mod format;
 mod home;
 pub(crate) mod record;
 

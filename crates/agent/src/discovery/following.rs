@@ -1,34 +1,10 @@
-//! The requests for endpoints, and the choice of the services to follow.
+//! The choice of the services whose endpoints are followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use icefield_api::operations::WatchEndpoints;
-use icefield_api::{EndpointChanges, EndpointMark, EndpointNews, EndpointWatch, ErrorCode};
-use icefield_client::{Client, ClientError};
 use icefield_spec::ServiceName;
 use tokio::time::Instant;
-
-/// An answer about endpoints.
-pub(super) enum EndpointAnswer {
-    Differences(EndpointNews),
-    /// The answer of servers of an earlier version.
-    Lists(EndpointChanges),
-}
-
-/// Sends `watch`. Servers that cannot answer it are asked for the changes since `mark` instead.
-pub(super) async fn ask(
-    client: Client,
-    watch: EndpointWatch,
-    mark: Option<EndpointMark>,
-) -> Result<EndpointAnswer, ClientError> {
-    match client.call(WatchEndpoints, [], &watch).await {
-        Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => {
-            client.changed_endpoints(mark, watch.wait.duration()).await.map(EndpointAnswer::Lists)
-        }
-        answer => answer.map(EndpointAnswer::Differences),
-    }
-}
 
 /// The services that programs on this node have looked up lately. In a large cluster, only these are followed.
 #[derive(Debug, Default)]

@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use icefield_api::{EndpointChanges, EndpointMark, EndpointNews, EndpointWatch, Endpoints};
+use icefield_api::operations::WatchEndpoints;
+use icefield_api::{EndpointNews, EndpointWatch, Endpoints};
 use icefield_client::jitter;
 use icefield_dns::Zone;
 use icefield_plan::Endpoint;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::following::{AskedServices, EndpointAnswer, ask};
+use super::following::AskedServices;
 use super::host_names::HostNames;
 use crate::Timings;
 use crate::data::Home;
@@ -102,7 +103,7 @@ impl Discovery {
     ) {
         mesh.mark_changed();
         let lacking = self.zone.read().unwrap_or_else(PoisonError::into_inner).lacking();
-        let (mut mark, mut failures) = (None, 0);
+        let mut failures = 0;
         let (mut written, mut is_written) = (None::<Instant>, true);
         'request: loop {
             let sent = Instant::now();
@@ -110,10 +111,10 @@ impl Discovery {
             let wait = if is_written { long } else { Self::WRITE_APART };
             let watch = self.watch(&used.borrow_and_update(), wait);
             let followed: BTreeSet<ServiceName> = watch.services.keys().cloned().collect();
-            let (known, longest) = (mark, wait + servers.paced(Self::OVERDUE));
+            let longest = wait + servers.paced(Self::OVERDUE);
             let mut answer = pin!(async {
                 let client = servers.connected().await;
-                timeout(longest, ask(client, watch, known)).await
+                timeout(longest, client.call(WatchEndpoints, [], &watch)).await
             });
             let mut skipped = pin!(servers.silent_skipped());
             let answered = loop {
@@ -130,20 +131,15 @@ impl Discovery {
                     (name, addresses) = self.names.next() => self.set_addresses(&name, addresses),
                 }
             };
-            servers.set_follows_endpoints(matches!(answered, Ok(Ok(EndpointAnswer::Differences(_)))));
+            servers.set_follows_endpoints(matches!(answered, Ok(Ok(_))));
             let is_news = match answered {
-                Ok(Ok(EndpointAnswer::Differences(news))) => {
+                Ok(Ok(news)) => {
                     if news.services.keys().any(|service| used.borrow().contains(service)) {
                         servers.ask_leader();
                     }
                     let is_news = self.directory != Some(news.directory) || !news.services.is_empty();
-                    (mark, failures, is_written) = (None, 0, !self.apply_news(news) && is_written);
-                    is_news
-                }
-                Ok(Ok(EndpointAnswer::Lists(changes))) => {
-                    let is_news = mark.replace(changes.mark) != Some(changes.mark);
-                    (self.revisions, self.directory) = Default::default();
-                    (failures, is_written) = (0, !self.apply(changes) && is_written);
+                    failures = 0;
+                    is_written &= !self.apply_news(news);
                     is_news
                 }
                 Ok(Err(error)) => {
@@ -183,12 +179,7 @@ impl Discovery {
         let known = self.known.services.keys().cloned();
         let services =
             wanted.into_iter().chain(known).map(|service| (service.clone(), self.revisions.get(&service).copied()));
-        EndpointWatch {
-            directory: self.directory,
-            takes_name_changes: true,
-            services: services.collect(),
-            wait: wait.into(),
-        }
+        EndpointWatch { directory: self.directory, services: services.collect(), wait: wait.into() }
     }
 
     /// Applies differences. Returns true if they change anything.
@@ -278,20 +269,6 @@ impl Discovery {
         self.zone.write().unwrap_or_else(PoisonError::into_inner).set_host(name, addresses);
     }
 
-    /// Applies whole lists. Returns true if they change anything.
-    fn apply(&mut self, changes: EndpointChanges) -> bool {
-        let EndpointChanges { cluster, whole, services, gone, mark: EndpointMark { .. }, schema: _ } = changes;
-        let mut changed = self.set_cluster(cluster);
-        let is_gone = |service: &&ServiceName| gone.contains(*service) || (whole && !services.contains_key(*service));
-        for service in self.known.services.keys().filter(is_gone).cloned().collect::<Vec<_>>() {
-            changed |= self.set(&service, None);
-        }
-        for (service, endpoints) in services {
-            changed |= self.set(&service, Some(endpoints));
-        }
-        changed
-    }
-
     fn write(&self) -> bool {
         let written = record::write(&self.home.services(), &self.known, Durability::ThisBoot);
         if let Err(error) = &written {
@@ -303,9 +280,7 @@ impl Discovery {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use icefield_api::SCHEMA;
+    use icefield_api::EndpointDifference;
     use icefield_pki::LocalToken;
     use icefield_spec::ReplicaIndex;
     use serde_json::json;
@@ -319,7 +294,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn changes(whole: bool, services: &[(&str, u32)], gone: &[&str]) -> EndpointChanges {
+    /// Returns a response with the `names` of all services, and with that many endpoints for each of `services`.
+    fn news(names: &[&str], services: &[(&str, u32)]) -> serde_json::Value {
         let endpoint = |index| Endpoint {
             index,
             node: name("n1"),
@@ -329,17 +305,11 @@ mod tests {
             zone: None,
             weight: None,
         };
-        EndpointChanges {
-            schema: SCHEMA,
-            cluster: Some(name("shop")),
-            mark: EndpointMark { epoch: 1, index: 1 },
-            whole,
-            services: services
-                .iter()
-                .map(|(text, count)| (name(text), ReplicaIndex::first(*count).map(endpoint).collect()))
-                .collect(),
-            gone: gone.iter().map(|text| name(text)).collect::<BTreeSet<_>>(),
-        }
+        let whole = |count| {
+            EndpointDifference::between(None, &Endpoints::new(ReplicaIndex::first(count).map(endpoint).collect()))
+        };
+        let services: BTreeMap<_, _> = services.iter().map(|(service, count)| (*service, whole(*count))).collect();
+        json!({"cluster": "shop", "on_demand": false, "directory": Revision::of(&names), "names": names, "services": services})
     }
 
     #[test]
@@ -347,12 +317,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let home = Home::new(folder.path());
         let mut discovery = Discovery::open(&home, Timings::default());
-        assert!(discovery.apply(changes(true, &[("api", 1), ("web", 2)], &[])));
-        assert!(!discovery.apply(changes(true, &[("api", 1), ("web", 2)], &[])), "nothing new");
-        assert!(discovery.apply(changes(false, &[("web", 3)], &[])));
+        let parsed = |news| serde_json::from_value(news).unwrap();
+        let both = news(&["api", "web"], &[("api", 1), ("web", 2)]);
+        assert!(discovery.apply_news(parsed(both.clone())));
+        assert!(!discovery.apply_news(parsed(both)), "nothing new");
+        assert!(discovery.apply_news(parsed(news(&["api", "web"], &[("web", 3)]))));
         assert_eq!(discovery.known.services.len(), 2, "what has not changed stays");
-        assert!(discovery.apply(changes(false, &[], &["api"])));
-        assert!(discovery.apply(changes(true, &[("db", 0)], &[])), "what is not in the whole is gone");
+        assert!(discovery.apply_news(parsed(news(&["web"], &[]))));
+        assert!(discovery.apply_news(parsed(news(&["db"], &[("db", 0)]))), "what is not named is gone");
         assert_eq!(discovery.known.services.keys().collect::<Vec<_>>(), ["db"]);
         assert!(discovery.write());
         let next = Discovery::open(&home, Timings::default());
@@ -396,9 +368,7 @@ mod tests {
         servers.skip_silent();
         let (mut stream, _) = timeout(Discovery::WAIT / 2, talking.accept()).await.unwrap().unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
-        let whole = |(service, list)| (service, icefield_api::EndpointDifference::between(None, &Endpoints::new(list)));
-        let services: BTreeMap<_, _> = changes(true, &[("web", 2)], &[]).services.into_iter().map(whole).collect();
-        let body = json!({"on_demand": false, "directory": Revision::of(&1), "services": services}).to_string();
+        let body = news(&["web"], &[("web", 2)]).to_string();
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(answer.as_bytes()).await.unwrap();
         let known = || record::read::<KnownEndpoints>(&home.services()).unwrap();

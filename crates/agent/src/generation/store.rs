@@ -2,7 +2,7 @@ use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_plan::{Generation, GenerationNumber, NEWEST_PLAN_SCHEMA, PLAN_SCHEMA};
+use icefield_plan::{Generation, GenerationNumber, PLAN_SCHEMA};
 use icefield_spec::Name;
 
 use super::refusal::{GenerationRefusal, RefusalReason};
@@ -98,7 +98,7 @@ impl GenerationStore {
     /// The generation must not be applied.
     fn is_newer(&self, offered: &Generation) -> Result<bool, RefusalReason> {
         let plan = &offered.plan;
-        if !(PLAN_SCHEMA..=NEWEST_PLAN_SCHEMA).contains(&plan.schema) {
+        if plan.schema != PLAN_SCHEMA {
             return Err(RefusalReason::UnknownSchema(plan.schema));
         }
         if plan.node != self.node {

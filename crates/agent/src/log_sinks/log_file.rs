@@ -59,7 +59,7 @@ impl LogFile {
         let data = file.metadata()?;
         let times = LineTimes::find(log, data.ino());
         let created = || data.created().or_else(|_| data.modified()).ok()?.duration_since(UNIX_EPOCH).ok();
-        // Logs that an earlier version has written have no times.
+        // The times may be missing, for example after a full disk.
         let begun = times.first().or_else(|| Some(Timestamp::EPOCH + created()?.into())).unwrap_or_default();
         Ok(Self { file, times, inode: data.ino(), size: data.len(), begun, changed: data.modified()? })
     }

@@ -1,6 +1,6 @@
-use std::fs::{File, OpenOptions, Permissions};
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -18,9 +18,8 @@ pub(crate) struct RunLock {
 impl RunLock {
     /// Takes the lock at `path`; `None` if another process holds it.
     pub(crate) fn take(path: &Path) -> io::Result<Option<Self>> {
+        // Anybody who can read the file could lock it.
         let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-        // Anybody who can read the file could lock it, and earlier versions made it readable for all.
-        file.set_permissions(Permissions::from_mode(0o600))?;
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(Self { _file: file })),
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => Ok(None),

@@ -73,10 +73,6 @@ impl Launcher {
         let sized = planned.size.map(|Size { cpu, memory }| Unit { cpu, memory, ..unit.clone() });
         let unit = sized.as_ref().unwrap_or(unit);
         let home = self.home.replica(id);
-        self.home.forget_former_name(id);
-        if let Some(other) = self.home.former_owner(id) {
-            return Err(NotStarted::for_now(format!("{other} still uses its folder, until it has been restarted")));
-        }
         let driver = self.drivers.of(unit)?;
         let paths = ReplicaPaths::of(&self.home, id, unit, &incarnation);
         let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
@@ -127,7 +123,7 @@ impl Launcher {
             restarts: parameters.restarts,
             failures: parameters.failures,
             // The monitor of a sandbox passes the request on in the way that the unit asks for.
-            stop: Some(if sandbox.is_some() { TO_MONITOR } else { unit.stop.unwrap_or_default() }),
+            stop: if sandbox.is_some() { TO_MONITOR } else { unit.stop.unwrap_or_default() },
             stop_grace: unit.stop_grace,
             drain: drain(unit),
             memory: unit.memory,
@@ -283,7 +279,6 @@ impl Launcher {
                 units.uninstall();
             }
         }
-        self.home.forget_former_name(id);
         let home = self.home.replica(id);
         let private = self.home.private_of(id);
         let mut folders = vec![private.as_path()];

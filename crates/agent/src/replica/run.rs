@@ -73,20 +73,12 @@ impl Run {
             units.manager.ask_to_stop(&units.all());
             return;
         }
-        if self.order.stop.is_none() {
-            // An earlier agent has started it, with a supervisor that knows no requests.
-            if let Some(process) = &self.process {
-                signal_group(process, Signal::TERM);
-                signal_group(process, Signal::CONT);
-            }
-            return;
-        }
         let request = StopRequest { run: self.order.run, kill_at: Uptime::now() + self.order.stop_grace };
         if let Err(error) = record::write(&self.home.stop(), &request, Durability::ThisBoot) {
             // On a full disk, for one, its supervisor cannot be told. The program must get its time to end all the same.
             tracing::warn!(replica = %self.order.replica, %error, "only its main processes are asked to end");
             if let Some(process) = &self.process {
-                signal_group(process, signal_number(self.order.stop.unwrap_or_default().signal));
+                signal_group(process, signal_number(self.order.stop.signal));
                 signal_group(process, Signal::CONT);
             }
             return;

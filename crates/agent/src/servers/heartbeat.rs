@@ -264,7 +264,6 @@ impl Heartbeats {
             cache: self.cache.clone(),
             capacity: self.capacity,
             drivers: self.drivers.clone(),
-            plan_schema: icefield_plan::NEWEST_PLAN_SCHEMA,
             generation: report.generation,
             replicas: report.replicas.iter().map(since).collect(),
             endpoints: report.endpoints.clone(),

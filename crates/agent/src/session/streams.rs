@@ -36,7 +36,6 @@ pub(super) fn router(streams: Arc<Streams>) -> Router {
         .route("/errors", get(async |State(streams): State<Arc<Streams>>| read(streams, |of| of.errors.as_ref())))
         .route("/size", post(resize))
         .route("/end", get(end))
-        .fallback(async || (StatusCode::NOT_FOUND, "this agent is of an earlier version, which cannot do this"))
         .with_state(streams)
 }
 

@@ -129,7 +129,7 @@ fn move_file(path: &Path, number: u32) -> io::Result<()> {
     let from = rotated(path, number);
     let to = rotated(path, number + 1);
     let moved = std::fs::rename(&from, &to);
-    // Logs of earlier versions have no times.
+    // The times may be missing, for example after a full disk.
     let _ = std::fs::rename(times_path(&from), times_path(&to));
     moved
 }

@@ -4,7 +4,7 @@
 //! The second file begins with the inode of its log. Each entry after that has 12 bytes: 6 for a position in the log, and 6 for the
 //! time at which the output from there on was written, in milliseconds since 1970. All numbers are in little-endian order.
 //!
-//! Logs of earlier versions have no such file, and the output that systemd writes has an entry only every few seconds.
+//! The output that systemd writes has an entry only every few seconds.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -260,7 +260,7 @@ mod tests {
     fn times_of_another_file_are_not_used() {
         let mut written = Written::new();
         TimesWriter::open(&written.path(), &written.log).record(0, at(0));
-        // An earlier version rotates the log alone.
+        // The log is rotated without its times.
         std::fs::rename(written.path(), rotated(&written.path(), 1)).unwrap();
         let new = File::create(written.path()).unwrap();
         let old = std::mem::replace(&mut written.log, new);

@@ -36,12 +36,10 @@ pub(crate) struct RunOrder {
     /// The number of failures in a row before this run.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) failures: u32,
-    /// The request to end, which its supervisor passes on. `None` in records of agents that sent the signal themselves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) stop: Option<Stop>,
+    /// The request to end, which its supervisor passes on.
+    pub(crate) stop: Stop,
     pub(crate) stop_grace: Millis,
     /// The time that it runs on after it has left discovery.
-    #[serde(default)]
     pub(crate) drain: Millis,
     pub(crate) memory: Bytes,
     /// Its present size, if the cluster chooses it.

@@ -81,7 +81,7 @@ impl RunningProgram<'_> {
     ///
     /// If the program ends by itself, the others are asked to end.
     pub(super) async fn ended(&mut self) -> io::Result<ProgramEnd> {
-        let stop = self.order.stop.unwrap_or_default();
+        let stop = self.order.stop;
         let timer = Timer::new(TimerfdClockId::Boottime)?;
         let mut stage = Stage::Running;
         let mut fenced = false;
@@ -141,7 +141,7 @@ impl RunningProgram<'_> {
 
     /// Asks the program to end. SIGCONT follows, because a stopped process does not handle other signals.
     fn ask_to_end(&self) {
-        let stop = self.order.stop.unwrap_or_default();
+        let stop = self.order.stop;
         let signals = [signal_number(stop.signal), Signal::CONT];
         match stop.to {
             StopTarget::All => signal_descendants(&signals),

@@ -26,7 +26,6 @@ pub(crate) struct UnitOrder {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) main_is_root: bool,
     /// The units that must be active, including `main`.
-    #[serde(alias = "services")]
     pub(crate) watched: Vec<String>,
     /// All other units of the replica that may run.
     pub(crate) others: Vec<String>,

@@ -14,7 +14,7 @@ tests![
     a_service_can_use_all_that_it_is_given,
     a_service_can_do_nothing_to_others,
     the_variables_of_a_service_reach_no_process_of_root,
-    an_upgrade_hands_volumes_over,
+    volumes_of_root_pass_to_the_services_own_user,
     a_user_is_had_where_it_is_allowed,
     root_may_go_on_as_another_user,
 ];
@@ -160,10 +160,10 @@ async fn the_variables_of_a_service_reach_no_process_of_root() {
     assert!(!owners.is_empty() && !owners.contains(&0), "{owners:?}");
 }
 
-async fn an_upgrade_hands_volumes_over() {
+async fn volumes_of_root_pass_to_the_services_own_user() {
     let Some(mut fixture) = fixture(&[]).await else { return };
     fixture.shut_down(Shutdown::Stop).await;
-    // An earlier version ran it like this: as root, with folders that only root can enter.
+    // Without separate users it runs as root, with folders that only root can enter.
     fixture.start().await;
     let old = with_volume(
         "umask 077; mkdir \"$VOLUME_DATA/sub\"; echo kept > \"$VOLUME_DATA/sub/file\"; echo end > \"$VOLUME_DATA/result\"",
@@ -173,7 +173,7 @@ async fn an_upgrade_hands_volumes_over() {
     let old_process = fixture.healthy("db/0").await;
     fixture.shut_down(Shutdown::Leave).await;
     fixture.start_with(config(&fixture, &[])).await;
-    assert_eq!(fixture.healthy("db/0").await, old_process, "an upgrade restarts nothing");
+    assert_eq!(fixture.healthy("db/0").await, old_process, "a new agent restarts nothing");
     fixture.want(2, &[("db/0", &with_volume("cat \"$VOLUME_DATA/sub/file\" >> \"$VOLUME_DATA/sub/copy\" || exit 7"))]);
     fixture.report("db/0", |report| report.state == ReplicaState::Healthy && report.pid != Some(old_process)).await;
     let copy = fixture.data().join("volumes/db-0/data/sub/copy");

@@ -92,7 +92,7 @@ pub(crate) fn live(common: &Common, arguments: &DayArguments) -> Result<Day, Fai
     let newest = binary(common)?;
     let began = Instant::now();
     say(&format!("a fleet starts; operations are drawn with seed {}", arguments.seed));
-    let mut shop = Shop::open(arguments.from.as_ref().unwrap_or(&newest), arguments.from.is_some())?;
+    let mut shop = Shop::open(arguments.from.as_ref().unwrap_or(&newest))?;
     shop.fleet.icefield = newest;
     let mut done = Vec::new();
     let lived = operate(&mut shop, arguments, &mut done);
@@ -121,7 +121,6 @@ pub(crate) fn live(common: &Common, arguments: &DayArguments) -> Result<Day, Fai
 fn operate(shop: &mut Shop, arguments: &DayArguments, done: &mut Vec<FinishedOperation>) -> Result<(), Failure> {
     if arguments.from.is_some() {
         Operation::UPGRADE.into_iter().try_for_each(|operation| do_one(shop, operation, done))?;
-        shop.has_old_agents = false;
         shop.settle()?;
     }
     if arguments.short {

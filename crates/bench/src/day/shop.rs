@@ -27,13 +27,11 @@ pub(super) struct Shop {
     opened: u64,
     /// The minutes since 1970 in which the job is known to have run.
     ran: BTreeSet<u64>,
-    /// True while agents may be of an earlier release, which do not keep a list of the servers.
-    pub(super) has_old_agents: bool,
 }
 
 impl Shop {
     /// Starts a fleet with this binary, and the shop's services on it.
-    pub(super) fn open(icefield: &Path, has_old_agents: bool) -> Result<Self, Failure> {
+    pub(super) fn open(icefield: &Path) -> Result<Self, Failure> {
         let fleet = Fleet::start(icefield, &NODES)?;
         // Users other than root must be able to run the program, so it is copied to a folder that they can reach.
         let program = fleet.path("shop");
@@ -41,7 +39,7 @@ impl Shop {
         let resolvers = NODES.map(|node| SocketAddr::from((fleet.address(node), 53)));
         let customer = Customer::start(&fleet.customers_network(), resolvers.into())?;
         let declared = Declaration { program, release: 1, replicas: 3, broken: false };
-        let mut shop = Self { customer, fleet, declared, key: 0, opened: 0, ran: BTreeSet::new(), has_old_agents };
+        let mut shop = Self { customer, fleet, declared, key: 0, opened: 0, ran: BTreeSet::new() };
         shop.change_key()?;
         shop.apply()?;
         shop.opened = now() / MINUTE;
@@ -139,9 +137,6 @@ impl Shop {
         let servers = self.fleet.servers().map_err(|error| error.to_string())?.servers;
         if servers.len() != 3 || !servers.iter().all(|server| server.voter && server.answers) {
             return Err(format!("{servers:?}"));
-        }
-        if self.has_old_agents {
-            return Ok(());
         }
         for node in NODES {
             let known = fs::read_to_string(self.fleet.data(node).join("servers.json")).unwrap_or_default();

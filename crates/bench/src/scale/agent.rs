@@ -252,7 +252,7 @@ impl Agent {
         // Without TLS, one more request that waits would be one more connection.
         while self.credential.is_some() {
             let wait = jitter(Self::WAIT).max(Pace::long_poll(self.every())).into();
-            let watch = EndpointWatch { wait, takes_name_changes: true, ..lock(&self.memory).endpoints.clone() };
+            let watch = EndpointWatch { wait, ..lock(&self.memory).endpoints.clone() };
             let Some((news, bytes)) = self.post::<NewsOutline>(line, "/v1/endpoints/watch", &watch).await? else {
                 sleep(jitter(Self::RETRY)).await;
                 continue;

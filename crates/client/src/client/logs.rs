@@ -4,9 +4,8 @@ use std::pin::Pin;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use icefield_api::operations::{GetLogs, ListEndedLogs};
-use icefield_api::{EndedLogs, ErrorCode, LogEntry, TIMED_LOG};
+use icefield_api::{EndedLogs, LogEntry};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
-use reqwest::header::CONTENT_TYPE;
 
 use super::{Client, ClientError};
 
@@ -39,7 +38,6 @@ pub struct LogLine {
 /// A log that is being received.
 pub struct LogStream {
     body: Pin<Box<dyn Stream<Item = Result<Bytes, reqwest::Error>> + Send>>,
-    has_times: bool,
     /// The beginning of a line whose end has not arrived yet.
     unfinished: Vec<u8>,
 }
@@ -54,11 +52,7 @@ pub struct LogLines {
 }
 
 impl Client {
-    /// Returns the log of replica `index` of `service`. The lines of earlier versions' agents have no times, and are not chosen by
-    /// time or text.
-    ///
-    /// # Errors
-    /// Among others, if the servers are of an earlier version and the request chooses lines by time or text.
+    /// Returns the log of replica `index` of `service`.
     pub async fn logs(
         &self,
         service: &ServiceName,
@@ -66,27 +60,14 @@ impl Client {
         request: &LogRequest,
     ) -> Result<LogStream, ClientError> {
         let LogRequest { tail, follow, since, until, grep, node } = request;
-        let ask = async |with_times: bool| {
-            let call = self.prepare(GetLogs, [service, &index], &())?.query("follow", follow).query_if("tail", *tail);
-            let call =
-                call.query_if("since", since.map(Timestamp::millis)).query_if("until", until.map(Timestamp::millis));
-            let call = call
-                .query_if("grep", grep.as_ref())
-                .query_if("node", node.as_ref())
-                .query_if("times", with_times.then_some(true));
-            // The log of a busy service takes as long as its reader.
-            let call = call.timeout(None);
-            let answered = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
-            answered.map(|(response, _)| response).map_err(|unanswered| unanswered.error)
-        };
-        let is_simple = since.is_none() && until.is_none() && grep.is_none() && node.is_none();
-        let response = match ask(true).await {
-            // Servers of earlier versions refuse options that they do not know.
-            Err(ClientError::Refused(body)) if body.code == ErrorCode::Invalid && is_simple => ask(false).await?,
-            answer => answer?,
-        };
-        let has_times = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMED_LOG);
-        Ok(LogStream { body: Box::pin(response.bytes_stream()), has_times, unfinished: Vec::new() })
+        let call = self.prepare(GetLogs, [service, &index], &())?.query("follow", follow).query_if("tail", *tail);
+        let call = call.query_if("since", since.map(Timestamp::millis)).query_if("until", until.map(Timestamp::millis));
+        let call = call.query_if("grep", grep.as_ref()).query_if("node", node.as_ref()).query("times", true);
+        // The log of a busy service takes as long as its reader.
+        let call = call.timeout(None);
+        let answered = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
+        let (response, _) = answered.map_err(|unanswered| unanswered.error)?;
+        Ok(LogStream { body: Box::pin(response.bytes_stream()), unfinished: Vec::new() })
     }
 
     /// Returns the logs of replicas of `service` that no longer run where they were.
@@ -96,11 +77,6 @@ impl Client {
 }
 
 impl LogStream {
-    /// True if the lines have times and the sender says when it has no more. Agents of earlier versions send neither.
-    pub fn has_times(&self) -> bool {
-        self.has_times
-    }
-
     /// Returns the next lines; `None` at the end of the log. If this is cancelled, no line is lost.
     ///
     /// # Errors
@@ -110,19 +86,19 @@ impl LogStream {
             let last = std::mem::take(&mut self.unfinished);
             let mut lines = LogLines::default();
             if !last.is_empty() {
-                lines.add(&last, self.has_times);
+                lines.add(&last);
             }
             return Ok((!lines.lines.is_empty()).then_some(lines));
         };
         let mut lines = LogLines::default();
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
             match part.strip_suffix(b"\n") {
-                Some(line) if self.unfinished.is_empty() => lines.add(line, self.has_times),
+                Some(line) if self.unfinished.is_empty() => lines.add(line),
                 end => {
                     self.unfinished.extend_from_slice(end.unwrap_or(part));
-                    // The agents of earlier versions do not limit the length of a line.
+                    // A faulty agent must not fill the memory with one endless line.
                     if end.is_some() || self.unfinished.len() > 2 * LogEntry::LONGEST {
-                        lines.add(&std::mem::take(&mut self.unfinished), self.has_times);
+                        lines.add(&std::mem::take(&mut self.unfinished));
                     }
                 }
             }
@@ -132,9 +108,8 @@ impl LogStream {
 }
 
 impl LogLines {
-    fn add(&mut self, line: &[u8], has_times: bool) {
-        let entry = if has_times { LogEntry::parse(line) } else { LogEntry::Line { at: None, text: line } };
-        match entry {
+    fn add(&mut self, line: &[u8]) {
+        match LogEntry::parse(line) {
             LogEntry::Line { at, text } => {
                 self.lines.push_back(LogLine { at, text: text.to_vec() });
                 self.paused = false;
@@ -147,15 +122,12 @@ impl LogLines {
 #[cfg(test)]
 mod tests {
     use futures_util::stream::iter;
-    use icefield_api::ErrorBody;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
 
     use super::*;
 
-    fn stream(pieces: &[&'static str], has_times: bool) -> LogStream {
+    fn stream(pieces: &[&'static str]) -> LogStream {
         let pieces: Vec<_> = pieces.iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))).collect();
-        LogStream { body: Box::pin(iter(pieces)), has_times, unfinished: Vec::new() }
+        LogStream { body: Box::pin(iter(pieces)), unfinished: Vec::new() }
     }
 
     async fn read(mut stream: LogStream) -> Vec<(Vec<(Option<u64>, String)>, bool)> {
@@ -170,7 +142,7 @@ mod tests {
     #[tokio::test]
     async fn lines_are_put_together_however_they_arrive() {
         let line = |at, text: &str| (at, text.to_owned());
-        let timed = stream(&["5 one\n6 t", "wo\n\n", "- three\n\n7 four"], true);
+        let timed = stream(&["5 one\n6 t", "wo\n\n", "- three\n\n7 four"]);
         assert_eq!(
             read(timed).await,
             [
@@ -179,40 +151,6 @@ mod tests {
                 (vec![line(None, "three")], true),
                 (vec![line(Some(7), "four")], false),
             ]
-        );
-        let plain = stream(&["5 one\n\nt", "wo"], false);
-        let expected =
-            [(vec![line(None, "5 one"), line(None, "")], false), (vec![], false), (vec![line(None, "two")], false)];
-        assert_eq!(read(plain).await, expected);
-    }
-
-    #[tokio::test]
-    async fn servers_of_earlier_versions_are_asked_again_without_times() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut head = vec![0; 4096];
-                let length = stream.read(&mut head).await.unwrap();
-                let asks_for_times = String::from_utf8_lossy(&head[..length]).contains("times=true");
-                let refusal = ErrorBody::new(ErrorCode::Invalid, "unknown field `times`");
-                let (status, body) = match asks_for_times {
-                    true => ("400 Bad Request", serde_json::to_string(&refusal).unwrap()),
-                    false => ("200 OK", "1 line\n".to_owned()),
-                };
-                let length = body.len();
-                let answer =
-                    format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
-                stream.write_all(answer.as_bytes()).await.unwrap();
-            }
-        });
-        let (client, web) = (Client::new([url]), "web".parse().unwrap());
-        let log = client.logs(&web, ReplicaIndex::new(0), &LogRequest::default()).await.unwrap();
-        assert_eq!(read(log).await[0].0, [(None, "1 line".to_owned())]);
-        let filtered = LogRequest { grep: Some("x".into()), ..LogRequest::default() };
-        assert!(
-            client.logs(&web, ReplicaIndex::new(0), &filtered).await.is_err(),
-            "the whole log is not what was asked for"
         );
     }
 }

@@ -115,7 +115,7 @@ impl SurveyResult {
     /// that a machine that was away while most servers were replaced still finds the cluster.
     pub fn remembered(&self, known: &[KnownServer]) -> Vec<KnownServer> {
         let servers = if self.by_majority { self.servers.clone() } else { joined(known, &self.servers) };
-        // Servers of earlier versions send no list.
+        // An empty list would leave no server to ask.
         if servers.is_empty() { known.to_vec() } else { servers }
     }
 

@@ -55,9 +55,8 @@ pub enum Credentials {
         starts: Timestamp,
         /// The authority that issued the certificate.
         authority: Fingerprint,
-        /// The key that the certificate is for; absent if a server of an earlier version forwards the request.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        key: Option<KeyPin>,
+        /// The key that the certificate is for.
+        key: KeyPin,
     },
 }
 
@@ -67,7 +66,7 @@ impl From<&Chain> for Credentials {
             identity: chain.identity().clone(),
             starts: chain.starts(),
             authority: chain.authority(),
-            key: Some(chain.key()),
+            key: chain.key(),
         }
     }
 }

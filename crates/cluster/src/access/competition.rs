@@ -83,7 +83,7 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
         let old = placed.filter(|(_, assignment)| assignment.revision != record.target).map(|(index, _)| index);
         let indexes: Vec<ReplicaIndex> = old.filter(|index| !record.rollout.advanced.contains(index)).collect();
         let step = if indexes.is_empty() { RolloutStep::Finish } else { RolloutStep::Advance { indexes } };
-        sample.done(Command::Rollout { at: time(1), service, to: record.target, seen: None, step });
+        sample.done(Command::Rollout { at: time(1), service, to: record.target, seen: sample.state.version, step });
     }
     panic!("it does not settle: {:?}", sample.state.events.iter().rev().take(10).collect::<Vec<_>>());
 }

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Name, ServiceName, Spec};
+use icefield_spec::{Name, Spec};
 
 /// Lists the differences between two specs that are not services or jobs in one of `namespaces`: one line each, empty
 /// if there are none.
@@ -59,7 +59,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         for service in versions {
             match &service.namespace {
                 Some(namespace) if namespaces.contains(namespace) => continue,
-                Some(namespace) => found.push(format!("service {}", with_namespace(name, namespace))),
+                Some(_) => found.push(format!("service {name}")),
                 None => found.push(format!("service {name}, which is of no namespace")),
             }
             break;
@@ -70,24 +70,18 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         for job in versions {
             match &job.namespace {
                 Some(namespace) if namespaces.contains(namespace) => continue,
-                Some(namespace) => found.push(format!("job {}", with_namespace(name, namespace))),
+                Some(_) => found.push(format!("job {name}")),
                 None => found.push(format!("job {name}, which is of no namespace")),
             }
             break;
         }
     }
     for name in differing(&before.log_sinks, log_sinks) {
-        // Unlike services and jobs, they have always had their namespace in their names.
         if !name.namespace().is_some_and(|own| namespaces.contains(own)) {
             found.push(format!("log sink {name}"));
         }
     }
     found
-}
-
-/// Returns a name with its namespace, which earlier versions do not have in it.
-fn with_namespace(name: &ServiceName, namespace: &Name) -> String {
-    if name.namespace().is_some() { name.to_string() } else { format!("{name} of namespace {namespace}") }
 }
 
 /// Returns the names that only one of the maps has, or whose values differ.
@@ -111,6 +105,7 @@ mod tests {
             service.namespace = (!namespace.is_empty()).then(|| name(namespace));
             spec.services.insert(name(text), service);
         }
+        spec.with_namespaces().unwrap();
         spec
     }
 
@@ -122,10 +117,10 @@ mod tests {
         let after = of(&[("web", "b", "shop"), ("new", "a", "shop"), ("api", "a", "bank"), ("db", "a", "")]);
         assert_eq!(outside(&after), [""; 0]);
         let after = of(&[("api", "b", "bank")]);
-        assert_eq!(outside(&after), ["service api of namespace bank", "service db, which is of no namespace"]);
+        assert_eq!(outside(&after), ["service bank/api", "service db, which is of no namespace"]);
         // Moving a service out of one's own namespaces or into them does not get around the check.
         let after = of(&[("web", "a", "bank"), ("api", "a", "shop"), ("db", "a", "")]);
-        assert_eq!(outside(&after), ["service api of namespace bank", "service web of namespace bank"]);
+        assert_eq!(outside(&after), ["service bank/api", "service bank/web"]);
         let mut after = before.clone();
         after.nodes.clear();
         after.cluster = name("other");

@@ -14,13 +14,6 @@ pub fn check_overreach(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     if namespaces.is_empty() {
         return Ok(());
     }
-    // With namespaces in their names, services of different authors never have the same one.
-    if !state.is_named()
-        && let Some(name) = taken_names(state, spec).next()
-    {
-        let message = format!("replicas of a removed {name} are still there; apply again when they are gone");
-        return Err(ErrorBody::new(ErrorCode::Conflict, message));
-    }
     let details = overreach(state, spec, namespaces);
     if details.is_empty() {
         return Ok(());
@@ -109,19 +102,6 @@ fn newly_attracted<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iter
     rules.talks_to.iter().filter(move |(other, traffic)| Some(*traffic) > known(other)).map(|(other, _)| other)
 }
 
-/// Returns the names that `after` newly declares although a removed service or job of the same name is not gone yet.
-///
-/// The new service or job would otherwise inherit the removed one's processes, rollout and volumes.
-fn taken_names<'a>(state: &'a State, after: &'a Spec) -> impl Iterator<Item = &'a ServiceName> {
-    let is_declared = |name: &ServiceName| {
-        state.spec.as_deref().is_some_and(|before| before.services.contains_key(name) || before.jobs.contains_key(name))
-    };
-    let names = after.services.keys().chain(after.jobs.keys());
-    names.filter(move |name| {
-        !is_declared(name) && (state.services.contains_key(*name) || state.jobs.contains_key(*name))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use icefield_spec::{Affinity, Quota, SecretVersion};
@@ -129,18 +109,17 @@ mod tests {
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
 
-    /// Returns a spec with "web" and "api" in namespace "shop", "vault" in "bank", and "log" in none. "web" has these
-    /// `keep_from` rules.
+    /// Returns a spec with "shop/web", "shop/api", "bank/vault" and "log". "shop/web" has these `keep_from` rules.
     fn declared(keep_from: &[&str]) -> Spec {
         let mut spec = spec(&["n1"], &[("log", "a", 1)]);
-        for (text, namespace) in [("web", "shop"), ("api", "shop"), ("vault", "bank")] {
+        for (text, namespace) in [("shop/web", "shop"), ("shop/api", "shop"), ("bank/vault", "bank")] {
             spec.namespaces.entry(name(namespace)).or_default();
             let mut service = service("a", 1);
             service.namespace = Some(name(namespace));
             spec.services.insert(name(text), service);
         }
         let company = |text: &&str| Affinity { service: name(text), label: Affinity::same_node() };
-        spec.services.get_mut("web").unwrap().rules.keep_from = keep_from.iter().map(company).collect();
+        spec.services.get_mut("shop/web").unwrap().rules.keep_from = keep_from.iter().map(company).collect();
         spec
     }
 
@@ -149,25 +128,25 @@ mod tests {
         let shop = BTreeSet::from([name("shop")]);
         let sample = Sample::with(&["n1"], &declared(&["log"]));
         let found = |keep_from: &[&str]| overreach(&sample.state, &declared(keep_from), &shop);
-        assert_eq!(found(&["api", "web"]), [""; 0]);
+        assert_eq!(found(&["shop/api", "shop/web"]), [""; 0]);
         assert_eq!(found(&["log"]), [""; 0], "an operator has let it");
         assert_eq!(
-            found(&["log", "vault"]),
-            ["service web would keep away service vault, of namespace bank, wherever it is (keep_from)"]
+            found(&["log", "bank/vault"]),
+            ["service shop/web would keep away service bank/vault, of namespace bank, wherever it is (keep_from)"]
         );
         let both = BTreeSet::from([name("shop"), name("bank")]);
-        assert_eq!(overreach(&sample.state, &declared(&["vault"]), &both), [""; 0]);
+        assert_eq!(overreach(&sample.state, &declared(&["bank/vault"]), &both), [""; 0]);
     }
 
     #[test]
     fn a_service_attracts_those_of_its_authors_namespaces_alone() {
         let sample = Sample::with(&["n1"], &declared(&[]));
         let mut spec = declared(&[]);
-        let traffic = ["api", "vault"].map(|other| (other.parse().unwrap(), icefield_spec::Bytes::new(1)));
-        spec.services.get_mut("web").unwrap().rules.talks_to = traffic.into();
+        let traffic = ["shop/api", "bank/vault"].map(|other| (other.parse().unwrap(), icefield_spec::Bytes::new(1)));
+        spec.services.get_mut("shop/web").unwrap().rules.talks_to = traffic.into();
         assert_eq!(
             overreach(&sample.state, &spec, &BTreeSet::from([name("shop")])),
-            ["service web would attract service vault, of namespace bank, wherever it is (talks_to)"]
+            ["service shop/web would attract service bank/vault, of namespace bank, wherever it is (talks_to)"]
         );
     }
 
@@ -175,40 +154,26 @@ mod tests {
     fn only_operators_declare_what_systemd_does_as_root() {
         let shop = BTreeSet::from([name("shop")]);
         let mut with_modules = declared(&[]);
-        let unit = &mut with_modules.services.get_mut("web").unwrap().unit;
+        let unit = &mut with_modules.services.get_mut("shop/web").unwrap().unit;
         unit.run = serde_json::from_value(serde_json::json!({ "kind": "nixos", "modules": [] })).unwrap();
         let found = |before: &Spec, after: &Spec| overreach(&Sample::with(&["n1"], before).state, after, &shop);
         assert_eq!(
             found(&declared(&[]), &with_modules),
-            ["service web has NixOS modules (nixos), and systemd does as root what those say"]
+            ["service shop/web has NixOS modules (nixos), and systemd does as root what those say"]
         );
         let mut next = with_modules.clone();
-        next.services.get_mut("web").unwrap().replicas = 2;
-        next.services.get_mut("web").unwrap().unit.secrets.insert(name("key"), SecretVersion::new(7));
+        next.services.get_mut("shop/web").unwrap().replicas = 2;
+        next.services.get_mut("shop/web").unwrap().unit.secrets.insert(name("key"), SecretVersion::new(7));
         assert_eq!(found(&with_modules, &next), [""; 0], "an operator has let it");
-        next.services.get_mut("web").unwrap().unit.env.insert("LD_PRELOAD".into(), "/tmp/x.so".into());
+        next.services.get_mut("shop/web").unwrap().unit.env.insert("LD_PRELOAD".into(), "/tmp/x.so".into());
         assert_eq!(found(&with_modules, &next).len(), 1);
-    }
-
-    #[test]
-    fn a_name_is_free_once_its_replicas_are_gone() {
-        let mut sample = Sample::with(&["n1"], &declared(&[]));
-        sample.place("vault/0", "n1");
-        let all = declared(&[]);
-        assert_eq!(taken_names(&sample.state, &all).count(), 0, "it is declared");
-        let mut without = all.clone();
-        without.services.remove("vault");
-        sample.apply(&without);
-        assert_eq!(taken_names(&sample.state, &all).collect::<Vec<_>>(), ["vault"]);
-        sample.remove("vault/0");
-        assert_eq!(taken_names(&sample.state, &all).count(), 0);
     }
 
     #[test]
     fn a_namespace_has_few_replicas_beyond_its_quota() {
         let declared = |replicas| {
-            let mut spec = spec(&["n1"], &[("web", "a", replicas)]);
-            spec.services.get_mut("web").unwrap().namespace = Some(name("shop"));
+            let mut spec = spec(&["n1"], &[("shop/web", "a", replicas)]);
+            spec.services.get_mut("shop/web").unwrap().namespace = Some(name("shop"));
             spec.namespaces.insert(name("shop"), Quota { replicas: Some(50), ..Quota::default() });
             spec
         };

@@ -19,7 +19,6 @@ use super::recent_gap::RecentGap;
 use super::servers::ServerObservations;
 use super::transition::{EVENTS, describe};
 use crate::rate_limit::RateLimit;
-use crate::state::ReportedNames;
 use crate::{Command, State};
 
 /// Everything that the leader has observed since it began to lead.
@@ -53,8 +52,6 @@ pub struct Observations {
     budgets: BTreeMap<Name, Budget>,
     notes: Vec<Note>,
     events: Vec<(EventKind, String, String)>,
-    /// True once no report has the names that replicas had before [`crate::state::NAMED`].
-    has_new_names: bool,
     pub(super) watch: ServerObservations,
     /// The CPU that replicas are expected to use, as learned from the history.
     pub loads: super::ExpectedLoads,
@@ -91,7 +88,6 @@ impl Observations {
             budgets: BTreeMap::new(),
             notes: Vec::new(),
             events: Vec::new(),
-            has_new_names: false,
             watch: ServerObservations::default(),
             loads: super::ExpectedLoads::default(),
         }
@@ -279,28 +275,6 @@ impl Observations {
     /// Returns the report of `replica` by `node`. Reports by other nodes do not count: there, the replica is left over.
     pub(crate) fn report(&self, node: &str, replica: &ReplicaId) -> Option<&ReplicaReport> {
         self.nodes.get(node)?.replicas.get(replica)
-    }
-
-    /// Returns true if reports may still have former names of replicas; see [`Self::follow_names`].
-    pub(crate) fn has_former_names(&self, state: &State) -> bool {
-        state.is_named() && !self.has_new_names
-    }
-
-    /// Gives the replicas in all reports the names of `state`, once after these have changed. [`State::complete_names`]
-    /// does it for later reports.
-    pub(crate) fn follow_names(&mut self, state: &State) {
-        if !self.has_former_names(state) {
-            return;
-        }
-        for (node, observed) in &mut self.nodes {
-            let names = ReportedNames::new(state, node);
-            let replicas = Arc::make_mut(&mut observed.replicas);
-            for (id, mut report) in std::mem::take(replicas) {
-                report.replica = names.complete(&id, report.revision).unwrap_or(id);
-                replicas.insert(report.replica.clone(), report);
-            }
-        }
-        self.has_new_names = true;
     }
 
     /// Returns the reasons why `replica` fits on no node, if it was found so.

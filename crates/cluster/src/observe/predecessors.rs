@@ -112,6 +112,6 @@ mod tests {
         seen.heartbeat(&n1, beat(7, "a"), time(200));
         assert_eq!(seen.promised_elsewhere("n1"), None);
         seen.heartbeat(&n1, Heartbeat { folder: Some([1, 2]), ..beat(8, "a") }, time(300));
-        assert_eq!(seen.promised_elsewhere("n1"), None, "the earlier version has named no folder");
+        assert_eq!(seen.promised_elsewhere("n1"), None, "the previous agent reported no directory");
     }
 }

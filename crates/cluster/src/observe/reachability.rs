@@ -9,7 +9,7 @@ use imbl::ordmap::DiffItem;
 
 use super::Observations;
 use crate::State;
-use crate::state::{NodeRecord, RELAYED};
+use crate::state::NodeRecord;
 
 /// The leader's knowledge of the ways between nodes.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ impl Observations {
 
     /// Returns the node that `node` is to watch.
     pub fn watched_by(&self, state: &State, node: &Name) -> Option<WatchedNode> {
-        let watched = self.reachability.after(node).next().filter(|_| state.commands >= RELAYED)?;
+        let watched = self.reachability.after(node).next()?;
         let api: AgentUrl = state.nodes.get(watched)?.api.parse().ok()?;
         Some(WatchedNode { node: watched.clone(), api })
     }

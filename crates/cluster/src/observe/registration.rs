@@ -17,7 +17,6 @@ pub fn registration(state: &State, node: &Name, heartbeat: &Heartbeat, now: Time
             && record.api == api
             && record.capacity == heartbeat.capacity
             && record.drivers.iter().map(String::as_str).eq(heartbeat.drivers.iter().map(Driver::as_str))
-            && record.plan_schema == heartbeat.plan_schema
     });
     (!known).then(|| Command::Register {
         at: now,
@@ -26,7 +25,6 @@ pub fn registration(state: &State, node: &Name, heartbeat: &Heartbeat, now: Time
         api,
         capacity: heartbeat.capacity,
         drivers: heartbeat.drivers.iter().map(ToString::to_string).collect(),
-        plan_schema: heartbeat.plan_schema,
         started: heartbeat.started,
     })
 }
@@ -39,15 +37,8 @@ pub fn is_removed(state: &State, node: &Name, started: Timestamp) -> bool {
 impl Observations {
     /// Stores an agent's report, and returns the command that registers its node if the node's facts have changed. A node whose facts
     /// change too often registers later, when its agent is asked for them again.
-    pub fn take_report(
-        &mut self,
-        state: &State,
-        node: &Name,
-        mut heartbeat: Heartbeat,
-        now: Timestamp,
-    ) -> Option<Command> {
+    pub fn take_report(&mut self, state: &State, node: &Name, heartbeat: Heartbeat, now: Timestamp) -> Option<Command> {
         let registration = registration(state, node, &heartbeat, now);
-        state.complete_names(node, &mut heartbeat);
         // The heartbeat is stored before the registration. Otherwise a node that returns would still count as long silent, and so be
         // declared lost again.
         self.heartbeat(node, heartbeat, now);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{FullDisk, ServerPresence};
+use icefield_api::{ClusterVersion, FullDisk, ServerPresence};
 use icefield_pki::Identity;
 use icefield_spec::{Name, Timestamp};
 
@@ -24,8 +24,8 @@ pub(super) struct ServerObservations {
 pub(crate) struct ServerObservation {
     /// True if it has a vote in the group.
     pub(crate) votes: bool,
-    /// The newest version of the log's commands that it can read, as it last said; 0 if it has not answered yet.
-    pub(crate) commands: u32,
+    /// The newest cluster version that it supports; `None` while it does not respond, because it may be being downgraded.
+    pub(crate) supports: Option<ClusterVersion>,
     /// The server's disk, if it is nearly full.
     pub(crate) disk: Option<FullDisk>,
     /// The time of the first unanswered question, and the number of unanswered questions since.
@@ -60,19 +60,14 @@ impl Observations {
         let observed = |(name, votes, answer): (Name, bool, Option<ServerPresence>)| {
             let before = before.remove(&name);
             let observed = match answer {
-                Some(ServerPresence { commands, disk }) => {
-                    ServerObservation { votes, commands, disk, unanswered: None }
+                Some(ServerPresence { supports, disk }) => {
+                    ServerObservation { votes, supports: Some(supports), disk, unanswered: None }
                 }
                 None => {
                     let (since, times) = before.as_ref().and_then(|before| before.unanswered).unwrap_or((now, 0));
                     let unanswered = Some((since, times.saturating_add(1)));
                     // The last report of a full disk may be outdated by now.
-                    ServerObservation {
-                        votes,
-                        commands: before.map_or(0, |before| before.commands),
-                        disk: None,
-                        unanswered,
-                    }
+                    ServerObservation { votes, supports: None, disk: None, unanswered }
                 }
             };
             (name, observed)
@@ -128,7 +123,7 @@ mod tests {
     fn a_server_is_silent_once_it_was_asked_in_vain_for_a_while() {
         let mut seen = Observations::new(time(0));
         let mut ask = |answers: bool, now| {
-            let presence = ServerPresence { commands: 3, disk: None };
+            let presence = ServerPresence { supports: ClusterVersion::FIRST, disk: None };
             seen.survey([(name("s2"), true, answers.then_some(presence))], now);
             seen.servers()["s2"].silent_since().map(Timestamp::millis)
         };
@@ -136,6 +131,5 @@ mod tests {
         let silent: Vec<_> = (2..8).map(|now| ask(false, time(now))).collect();
         assert_eq!(silent, [None, None, None, None, Some(2), Some(2)]);
         assert_eq!((ask(true, time(9)), ask(false, time(10))), (None, None));
-        assert_eq!(seen.servers()["s2"].commands, 3, "what it reads is remembered");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use icefield_spec::Timestamp;
 
 use crate::observe::Observations;
-use crate::state::{CLOCKS, ClockGrade};
+use crate::state::ClockGrade;
 use crate::{Command, State};
 
 /// The most nodes in one command.
@@ -14,7 +14,7 @@ const AT_ONCE: usize = 1_000;
 /// Returns the command that records the grades that have changed. A worse grade counts at once. A better one waits for the node's
 /// budget, so that a clock that wavers cannot move replicas to and fro.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
-    let spec = state.spec.as_ref().filter(|_| state.commands >= CLOCKS)?;
+    let spec = state.spec.as_ref()?;
     let any_has_time = spec.bases.values().any(|base| base.time.is_some());
     let changes = seen.with_observation(state.nodes.iter()).filter_map(|(node, record, observed)| {
         // A new leader keeps a grade until it has heard of the node.

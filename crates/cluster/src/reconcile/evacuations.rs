@@ -9,7 +9,7 @@ use icefield_spec::{Name, Timestamp};
 use super::Config;
 use super::incremental_planner::IncrementalPlanner;
 use crate::observe::{Observations, is_healthy};
-use crate::state::{Evacuation, RELAYED};
+use crate::state::Evacuation;
 use crate::{Command, State};
 
 /// The nodes for which no moves were found, each with the basis of that attempt.
@@ -60,7 +60,7 @@ pub(super) fn evacuate(
     let is_due = |node: &&Name| {
         !state.unreachable.contains_key(*node) && !failed.contains_key(*node) && seen.may_record(node, now)
     };
-    let node = seen.reachability.unreachable().find(is_due).filter(|_| state.commands >= RELAYED)?;
+    let node = seen.reachability.unreachable().find(is_due)?;
     let fleet = state.nodes.values().filter(|record| !record.lost).count();
     if seen.health().suspects.len() > Config::at_once(fleet) {
         return None;

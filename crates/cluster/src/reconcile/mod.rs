@@ -46,6 +46,7 @@ mod sizes;
 mod stranded;
 mod troubles;
 mod trust;
+mod upgrade;
 
 pub use config::Config;
 pub use fitting::Displaced;

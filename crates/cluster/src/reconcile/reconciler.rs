@@ -11,7 +11,7 @@ use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use super::{
     Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, reservations,
-    risks, rollouts, sizes, stranded, troubles, trust,
+    risks, rollouts, sizes, stranded, troubles, trust, upgrade,
 };
 use crate::observe::{ForeignPorts, Observations};
 use crate::{Command, State};
@@ -90,7 +90,6 @@ impl Reconciler {
         config: &Config,
         now: Timestamp,
     ) -> Vec<Command> {
-        seen.follow_names(state);
         health::judge(state, seen, config, now);
         troubles::judge(state, seen, now);
         seen.loads.follow(state, now);
@@ -163,6 +162,7 @@ impl Reconciler {
         }
         let mut leases = leases::due(state, seen, config, now);
         leases.extend(holders::due(state, seen, config, now));
+        leases.extend(upgrade::due(state, seen));
         leases.extend(troubles::due(state, seen, now));
         leases.extend(clocks::due(state, seen, now));
         leases.extend(moves::due(state, seen, now));

@@ -5,11 +5,8 @@ use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 
 use crate::observe::Observations;
-use crate::state::{CLOCKS, Enrolment, NAMED, TroubleStep, Troubles};
+use crate::state::{Enrolment, TroubleStep, Troubles};
 use crate::{Command, State};
-
-/// The version of the commands that has [`Command::Trouble`] and [`Command::Upgrade`].
-const RECORDED_FROM: u32 = 3;
 
 /// A certificate that has less than this left should have been renewed a week ago.
 const NEAR_END: Millis = Millis::new(7 * 24 * 3_600_000);
@@ -25,8 +22,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, now: Timestamp) {
         );
     }
     for (node, observed) in seen.nodes() {
-        let runaway =
-            observed.runaway_ppm.filter(|_| state.commands >= CLOCKS).map(|ppm| TroubleKind::RunawayClock { ppm });
+        let runaway = observed.runaway_ppm.map(|ppm| TroubleKind::RunawayClock { ppm });
         for kind in observed.disk.clone().map(TroubleKind::FullDisk).into_iter().chain(runaway) {
             if state.nodes.get(node).is_some_and(|record| !record.removed) {
                 found.push((Identity::Node(node.clone()), now, kind));
@@ -63,23 +59,11 @@ fn is_renewed(state: &State, seen: &Observations, machine: &Identity, ends: Time
 
 /// Returns the commands that record the troubles that have begun or ended, so that there is one event of each.
 ///
-/// There are none while the servers could not agree on them, or while a server of an earlier release could not read
-/// them. Before that, the servers agree on the newest version of the commands that all of them read.
+/// There are none while the servers could not agree on them.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let servers = seen.servers();
     let voters = servers.values().filter(|server| server.votes);
     if voters.clone().filter(|server| server.can_write()).count() <= voters.count() / 2 {
-        return Vec::new();
-    }
-    let mut commands = servers.values().map(|server| server.commands).min().unwrap_or(0);
-    // Agents must know the new names, too, before anything gets them.
-    if state.node_without_namespaces().is_some() {
-        commands = commands.min(NAMED - 1);
-    }
-    if commands >= RECORDED_FROM && commands > state.commands {
-        return vec![Command::Upgrade { commands }];
-    }
-    if state.commands < RECORDED_FROM {
         return Vec::new();
     }
     let begun =
@@ -117,7 +101,7 @@ fn over(state: &State, seen: &Observations, trouble: &Trouble) -> Option<Trouble
 mod tests {
     use std::sync::Arc;
 
-    use icefield_api::{FullDisk, Heartbeat, ServerPresence};
+    use icefield_api::{ClusterVersion, FullDisk, Heartbeat, ServerPresence};
     use icefield_placement::ChangeKind;
 
     use super::*;
@@ -130,22 +114,20 @@ mod tests {
         sample: Sample,
         seen: Observations,
         now: Timestamp,
-        /// The version of the commands that the leader reads.
-        newest: u32,
     }
 
     impl Case {
         fn new() -> Self {
             let sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 2)]));
-            Self { sample, seen: Observations::new(time(0)), now: time(0), newest: RECORDED_FROM }
+            Self { sample, seen: Observations::new(time(0)), now: time(0) }
         }
 
-        /// Lets a second pass, in which s2 and s3 answer with these versions of the commands, or not at all.
-        fn pass(&mut self, s2: Option<u32>, s3: Option<u32>) {
+        /// Lets a second pass, in which s2 and s3 respond or not.
+        fn pass(&mut self, s2: bool, s3: bool) {
             self.now += Millis::new(1_000);
-            let servers = [("s1", Some(self.newest)), ("s2", s2), ("s3", s3)];
-            let answer = |commands| ServerPresence { commands, disk: None };
-            self.seen.survey(servers.map(|(server, commands)| (name(server), true, commands.map(answer))), self.now);
+            let servers = [("s1", true), ("s2", s2), ("s3", s3)];
+            let presence = || ServerPresence { supports: ClusterVersion::FIRST, disk: None };
+            self.seen.survey(servers.map(|(server, responds)| (name(server), true, responds.then(presence))), self.now);
             let mut reconciler = Reconciler::new();
             for _ in 0..10 {
                 for command in reconciler.reconcile(&self.sample.state, &mut self.seen, &Config::default(), self.now) {
@@ -168,38 +150,22 @@ mod tests {
     #[test]
     fn silence_is_told_of_once_whoever_leads() {
         let mut case = Case::new();
-        case.pass(Some(3), Some(3));
-        (0..9).for_each(|_| case.pass(Some(3), None));
+        case.pass(true, true);
+        (0..9).for_each(|_| case.pass(true, false));
         assert_eq!(case.messages("server s3"), ["does not answer"]);
         case.seen = Observations::new(case.now);
-        (0..9).for_each(|_| case.pass(Some(3), None));
+        (0..9).for_each(|_| case.pass(true, false));
         assert_eq!(case.seen.troubles().all()[0].since, time(2_000), "the new leader knows since when");
-        case.pass(Some(3), Some(3));
+        case.pass(true, true);
         assert_eq!(case.messages("server s3"), ["does not answer", "answers again, after 18 s"]);
         assert!(case.seen.troubles().is_empty());
     }
 
     #[test]
-    fn nothing_is_recorded_that_an_earlier_version_could_not_read_or_nobody_could_agree_on() {
+    fn nothing_is_recorded_without_a_majority() {
         let mut case = Case::new();
-        (0..9).for_each(|_| case.pass(Some(2), None));
-        assert_eq!((case.sample.state.commands, case.messages("server s3").len()), (0, 0));
-        assert_eq!(case.seen.troubles().all().len(), 1, "it is shown all the same");
-        case.pass(Some(3), Some(3));
-        assert_eq!(case.sample.state.commands, 3);
-        (0..9).for_each(|_| case.pass(None, None));
+        (0..9).for_each(|_| case.pass(false, false));
         assert_eq!((case.seen.troubles().all().len(), case.messages("server s3").len()), (2, 0));
-    }
-
-    #[test]
-    fn the_newest_version_that_all_servers_read_is_agreed_on() {
-        let mut case = Case { newest: 4, ..Case::new() };
-        case.pass(Some(4), Some(3));
-        assert_eq!(case.sample.state.commands, 3);
-        case.pass(Some(4), Some(5));
-        assert_eq!(case.sample.state.commands, 4);
-        case.pass(Some(4), Some(3));
-        assert_eq!(case.sample.state.commands, 4, "a server that comes later must read what is there");
     }
 
     #[test]
@@ -207,7 +173,7 @@ mod tests {
         let mut case = Case::new();
         for turn in 0..200 {
             case.full("n1", (turn % 2 == 0).then_some(1));
-            case.pass(Some(3), Some(3));
+            case.pass(true, true);
         }
         let reported = case.messages("node n1").iter().filter(|message| message.contains("disk")).count();
         assert!((10..30).contains(&reported), "{reported}");
@@ -219,15 +185,15 @@ mod tests {
         case.full("n1", None);
         case.full("n2", None);
         let on_n1 = |case: &Case| case.sample.state.placed.on_node("n1").count();
-        case.pass(Some(3), Some(3));
+        case.pass(true, true);
         assert_eq!(on_n1(&case), 1);
         case.full("n1", Some(0));
-        case.pass(Some(3), Some(3));
+        case.pass(true, true);
         assert_eq!(on_n1(&case), 1, "it may just be starting");
         for _ in 0..6 {
             case.full("n1", Some(0));
             case.full("n2", None);
-            case.pass(Some(3), Some(3));
+            case.pass(true, true);
         }
         assert_eq!(on_n1(&case), 0);
         assert_eq!(case.sample.state.placed.on_node("n2").count(), 2);
@@ -243,20 +209,20 @@ mod tests {
         let mut case = Case::new();
         let fingerprint =
             icefield_pki::Authority::create(&name("test"), time(1_700_000_000_000)).unwrap().fingerprint();
-        let enrolment = serde_json::json!({ "since": 0, "starts": 0, "authority": fingerprint });
+        let enrolment = serde_json::json!({ "since": 0, "starts": 0, "newest": 0, "authority": fingerprint });
         let enrolment: Enrolment = serde_json::from_value(enrolment).unwrap();
         Arc::make_mut(&mut case.sample.state.trust).enrolled.insert("node/n1".parse().unwrap(), enrolment);
         case.now = time(20 * DAY);
-        case.pass(Some(3), Some(3));
+        case.pass(true, true);
         assert!(case.seen.troubles().is_empty());
         case.now = time(24 * DAY);
-        case.pass(Some(3), Some(3));
+        case.pass(true, true);
         let last = |case: &Case| case.messages("node n1").pop().unwrap();
         assert_eq!(last(&case), "its certificate was not renewed, and ends in 6 days");
         let machine = case.sample.state.trust.enrolled.keys().next().unwrap().clone();
         let record = Arc::make_mut(&mut case.sample.state.trust).enrolled.get_mut(&machine).unwrap();
         record.newest = case.now;
-        case.pass(Some(3), Some(3));
+        case.pass(true, true);
         assert_eq!(last(&case), "its certificate is renewed");
     }
 }

@@ -32,11 +32,10 @@ impl State {
         }
     }
 
-    /// Drops everything that is sealed, because nobody has the key: the secrets, and the authority if its
-    /// private key is sealed.
+    /// Drops everything that is sealed, because nobody has the key: the secrets and the CA.
     pub fn drop_sealed(&mut self) {
         Arc::make_mut(&mut self.secrets).drop_all();
-        if self.trust.is_sealed() {
+        if !self.trust.is_empty() {
             Arc::make_mut(&mut self.trust).drop_authority();
         }
     }

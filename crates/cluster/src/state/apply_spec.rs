@@ -100,8 +100,6 @@ impl State {
         self.leave_undeclared_volumes(at, &spec);
         let before = self.spec.replace(Arc::clone(&spec));
         self.shorten_lease(at, before.as_deref(), &spec);
-        let is_ordered = self.orders_rollouts();
-        let is_named = self.is_named();
         for (name, service) in &spec.services {
             let declared_before = before.as_ref().and_then(|before| before.services.get(name));
             let anew = declared_before != Some(service);
@@ -119,11 +117,9 @@ impl State {
             if anew {
                 record.basis = version;
             }
-            if is_named {
-                record.archive_rollback(service.revision(), at);
-            }
+            record.archive_rollback(service.revision(), at);
             if record.declare(name, declared_before, service, &placed, at) {
-                record.rollout.start_after(self.placed.last_decided(name).filter(|_| is_ordered));
+                record.rollout.start_after(self.placed.last_decided(name));
                 events.add(rollout(name, started(record)));
             }
         }
@@ -163,7 +159,7 @@ mod tests {
     use icefield_spec::{ReplicaIndex, Spec, Update};
 
     use crate::state::sample::{Sample, name, replica, revision, spec, time};
-    use crate::state::{Applied, Command, NAMED, RolloutStep, SpecRefusal};
+    use crate::state::{Applied, Command, RolloutStep, SpecRefusal};
 
     const NODES: [&str; 2] = ["n1", "n2"];
 
@@ -339,7 +335,6 @@ mod tests {
     #[test]
     fn a_rollback_stays_in_the_history_when_the_file_is_corrected() {
         let mut sample = settled();
-        sample.done(Command::Upgrade { commands: NAMED });
         sample.apply(&web("b", 2));
         sample.step("b", RolloutStep::Fail { reason: "it crashed".into() });
         sample.step("a", RolloutStep::Finish);

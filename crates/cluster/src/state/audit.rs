@@ -44,7 +44,6 @@ impl Audit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Command;
     use crate::state::sample::time;
 
     #[test]
@@ -61,13 +60,5 @@ mod tests {
         assert_eq!(numbers(u64::MAX - 1), [0; 0]);
         assert_eq!(AuditEntry::verify(audit.after(0).map(|entry| &**entry)), Ok(()));
         assert_eq!(audit.last(), 10_500);
-    }
-
-    #[test]
-    fn entries_that_older_servers_have_in_their_logs_are_read() {
-        let old = r#"{"command":"denied","facts":{"at":1,"who":"nobody","from":"::1","operation":"spec","subject":"/v1/spec","outcome":"refused"}}"#;
-        let command: Command = serde_json::from_str(old).unwrap();
-        assert!(matches!(&command, Command::Audit { facts } if facts.outcome == "refused"), "{command:?}");
-        assert_eq!(serde_json::to_string(&command).unwrap(), old, "they read what this one writes");
     }
 }

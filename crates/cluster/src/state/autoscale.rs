@@ -13,9 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::event::{EventBatch, EventDetails, SpecEvent};
 use super::{Effect, State};
 
-/// The version of the commands in which the cluster can choose numbers of replicas.
-pub const AUTOSCALED: u32 = 12;
-
 /// A change of one service's number of replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaChange {

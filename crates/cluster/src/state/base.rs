@@ -19,7 +19,6 @@ impl State {
         events: &mut EventBatch,
     ) {
         let Some(spec) = self.spec.clone() else { return };
-        let is_ordered = self.orders_rollouts();
         for (name, base) in &spec.bases {
             let Some(system) = &base.system else { continue };
             let declared_before = before.and_then(|before| before.bases.get(name));
@@ -29,7 +28,7 @@ impl State {
                         record.basis = version;
                     }
                     let starts = record.declare(declared_before, base, system, at);
-                    if starts && is_ordered {
+                    if starts {
                         record.start_after_asks();
                     }
                     starts
@@ -110,7 +109,6 @@ impl State {
         step: BaseStep,
     ) -> Result<Effect, Refusal> {
         let spec = self.spec.clone().ok_or(Unknown::Spec)?;
-        let is_ordered = self.orders_rollouts();
         let (Some(base), Some(record)) = (spec.bases.get(name), self.bases.get_mut(name)) else {
             return Err(Unknown::Base(name.clone()).into());
         };
@@ -133,7 +131,7 @@ impl State {
             BaseStep::Leave { node, reason } => return self.leave_node(at, name, node, &reason),
             BaseStep::Steer { action } => {
                 let Some(event) = steer(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
-                if action == RolloutAction::Retry && is_ordered {
+                if action == RolloutAction::Retry {
                     record.start_after_asks();
                 }
                 event

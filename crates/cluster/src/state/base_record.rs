@@ -22,7 +22,6 @@ pub struct BaseRecord {
     pub rollout: Rollout,
     /// The version of the state that last changed the base's declaration or rollout. Steps that were decided before it
     /// are refused.
-    #[serde(default)]
     pub basis: StateVersion,
     /// The nodes that were asked to run a system.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -34,7 +33,6 @@ pub struct BaseRecord {
 
 /// A node of a base, with the system that it was asked to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredNode", into = "StoredNode")]
 pub struct BaseNode {
     /// The system.
     pub system: StorePath,
@@ -50,7 +48,8 @@ pub struct BaseNode {
 
 /// The progress of a node's switch to another system. `uncordon` is true if the node is drained for the reboot only, and
 /// takes replicas again afterwards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum SwitchProgress {
     /// The node was asked to run the system.
     Asked {
@@ -100,56 +99,6 @@ impl SwitchProgress {
             Self::Draining { .. } => Self::Draining { uncordon: false },
             Self::MayReboot { .. } => Self::MayReboot { uncordon: false },
             Self::Proven { .. } => self,
-        }
-    }
-}
-
-/// A [`BaseNode`] as logs and snapshots have it, with a flag for each step that was taken.
-#[derive(Serialize, Deserialize)]
-struct StoredNode {
-    system: StorePath,
-    asked: Timestamp,
-    since: Timestamp,
-    #[serde(default)]
-    draining: bool,
-    #[serde(default)]
-    uncordon: bool,
-    #[serde(default)]
-    drained: bool,
-    #[serde(default)]
-    proven: bool,
-    #[serde(default)]
-    held: bool,
-}
-
-impl From<StoredNode> for BaseNode {
-    fn from(stored: StoredNode) -> Self {
-        let StoredNode { system, asked, since, draining, uncordon, drained, proven, held } = stored;
-        let progress = if proven {
-            SwitchProgress::Proven { rebooted: drained }
-        } else if drained {
-            SwitchProgress::MayReboot { uncordon }
-        } else if draining {
-            SwitchProgress::Draining { uncordon }
-        } else {
-            SwitchProgress::Asked { uncordon }
-        };
-        Self { system, asked, since, progress, held }
-    }
-}
-
-impl From<BaseNode> for StoredNode {
-    fn from(node: BaseNode) -> Self {
-        let BaseNode { system, asked, since, progress, held } = node;
-        Self {
-            system,
-            asked,
-            since,
-            draining: matches!(progress, SwitchProgress::Draining { .. } | SwitchProgress::MayReboot { .. }),
-            uncordon: progress.uncordons(),
-            drained: progress.may_reboot(),
-            proven: progress.is_proven(),
-            held,
         }
     }
 }
@@ -240,32 +189,4 @@ impl BaseRecord {
 /// Returns the first phase of a rollout.
 fn first_phase(base: &Base) -> RolloutPhase {
     if base.update().kind == Strategy::Rolling { RolloutPhase::Rolling } else { RolloutPhase::Trial }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_is_stored_with_a_flag_for_each_step() {
-        let node = |progress| BaseNode {
-            system: StorePath::new(&format!("/nix/store/{}-nixos-system", "a".repeat(32))).unwrap(),
-            asked: Timestamp::from_millis(1),
-            since: Timestamp::from_millis(2),
-            progress,
-            held: false,
-        };
-        let flags = [
-            (SwitchProgress::Asked { uncordon: true }, [false, true, false, false]),
-            (SwitchProgress::Draining { uncordon: true }, [true, true, false, false]),
-            (SwitchProgress::MayReboot { uncordon: false }, [true, false, true, false]),
-            (SwitchProgress::Proven { rebooted: true }, [false, false, true, true]),
-            (SwitchProgress::Proven { rebooted: false }, [false, false, false, true]),
-        ];
-        for (progress, flags) in flags {
-            let stored = serde_json::to_value(node(progress)).unwrap();
-            assert_eq!(["draining", "uncordon", "drained", "proven"].map(|flag| stored[flag] == true), flags);
-            assert_eq!(serde_json::from_value::<BaseNode>(stored).unwrap(), node(progress));
-        }
-    }
 }

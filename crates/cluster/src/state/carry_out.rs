@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use icefield_api::StateVersion;
 use icefield_spec::{DeclarationName, Spec};
 
-use super::{
-    AccessRefusal, Applied, Author, Command, Effect, NAMED, Proposal, Refusal, SpecRefusal, State, TYPED, register,
-};
+use super::{AccessRefusal, Applied, Author, Command, Effect, Proposal, SpecRefusal, State, register};
 
 impl State {
     /// Applies the command that leads to `version`. Equal states and commands lead to equal states, and a refused
@@ -26,8 +24,8 @@ impl State {
         let mut lasting = None;
         // The spec must be complete before it is compared with the one in force.
         if let Command::Apply { spec, .. } = &mut command {
-            if let Err(same) = self.adapt_names(spec) {
-                return Applied::Refused(Refusal::Worded(same.to_string()));
+            if let Err(same) = spec.with_namespaces() {
+                return Applied::Refused(SpecRefusal::DuplicateName(same.0).into());
             }
             lasting = Some(self.scales.lasting(spec));
             let everything = BTreeSet::new();
@@ -53,17 +51,9 @@ impl State {
         if let Some(request) = request
             && !matches!(applied, Applied::Outdated(_))
         {
-            self.requests.remember(request, self.storable(applied.clone()));
+            self.requests.remember(request, applied.clone());
         }
         applied
-    }
-
-    /// Returns an outcome as the state stores it: in the words of a refusal until all servers read it as data.
-    fn storable(&self, applied: Applied) -> Applied {
-        match applied {
-            Applied::Refused(refusal) if self.commands < TYPED => Applied::Refused(refusal.worded()),
-            applied => applied,
-        }
     }
 
     /// Refuses a command that changes something outside its author's namespaces.
@@ -136,8 +126,8 @@ impl State {
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),
             Command::TakeBack { at, seen, node, changes } => self.take_back(version, (at, seen), node, changes),
-            Command::Register { at, node, address, api, capacity, drivers, plan_schema, started } => {
-                let facts = register::NodeFacts { address, api, capacity, drivers, plan_schema, started };
+            Command::Register { at, node, address, api, capacity, drivers, started } => {
+                let facts = register::NodeFacts { address, api, capacity, drivers, started };
                 Ok(self.register(at, node, facts))
             }
             Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),
@@ -163,7 +153,7 @@ impl State {
             Command::Note { at, notes } => Ok(self.note(at, notes)),
             Command::Trust { at, step } => self.trust_step(at, step),
             Command::Secret { at, step } => self.secret_step(version, at, step),
-            Command::Upgrade { commands } => Ok(self.upgrade(commands)),
+            Command::Upgrade { to } => Ok(self.upgrade(to)),
             Command::Trouble { at, trouble, step } => Ok(self.trouble(at, trouble, step)),
             Command::Volume { at, step } => self.volume_step(version, at, step),
             Command::Audit { facts } => {
@@ -191,19 +181,5 @@ impl State {
         }
         self.version = version;
         Applied::Done(version)
-    }
-
-    /// Records that all servers read the commands of this version.
-    fn upgrade(&mut self, commands: u32) -> Effect {
-        if commands <= self.commands {
-            return Effect::Nothing;
-        }
-        let gets_namespaces = !self.is_named() && commands >= NAMED;
-        self.commands = commands;
-        if !gets_namespaces {
-            return Effect::Noted;
-        }
-        self.add_namespaces();
-        Effect::Basis
     }
 }

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::event::{EventBatch, EventDetails, NodeEvent};
 use super::{Effect, State};
 
-/// The version of the commands that knows receivers, PTP, and the errors of clocks.
-pub const CLOCKS: u32 = 15;
-
 /// The quality of a clock. Better ones come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -59,7 +56,7 @@ impl State {
 
     /// Gives the events after number `last` the error of the clock that they were timed by.
     pub(super) fn bound_events(&mut self, last: u64, error: Option<Nanos>) {
-        if self.commands >= CLOCKS && error.is_some() {
+        if error.is_some() {
             for events in [&mut self.events, &mut self.routine] {
                 events.iter_mut().rev().take_while(|event| event.number > last).for_each(|event| event.error = error);
             }

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    AuditFacts, Capacity, Declaration, EventKind, FollowRequest, NodeAction, RepositoryChange, RolloutAction,
-    RoundStep, StateVersion, SystemEntry, Trouble,
+    AuditFacts, Capacity, ClusterVersion, Declaration, EventKind, FollowRequest, NodeAction, RepositoryChange,
+    RolloutAction, RoundStep, StateVersion, SystemEntry, Trouble,
 };
 use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
@@ -28,7 +28,7 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<ExpectedState>,
     },
-    /// Puts the spec of a team's declaration in force. Only from version 10 of the commands on, like the next three.
+    /// Puts the spec of a team's declaration in force.
     Declare {
         /// The time.
         at: Timestamp,
@@ -66,7 +66,7 @@ pub enum Command {
         /// The step.
         step: RoundStep,
     },
-    /// Starts the ordinary replicas of an unreachable node elsewhere. Only from version 13 of the commands on, like the next one.
+    /// Starts the ordinary replicas of an unreachable node elsewhere.
     Evacuate {
         /// The time.
         at: Timestamp,
@@ -112,11 +112,7 @@ pub enum Command {
         capacity: Capacity,
         /// The agent's drivers.
         drivers: Vec<String>,
-        /// The newest schema of node plans that the agent reads; 0 if it did not say.
-        #[serde(default)]
-        plan_schema: u32,
         /// The time when the agent was started, by its own clock.
-        #[serde(default)]
         started: Timestamp,
     },
     /// Declares a node lost, or records that it is back.
@@ -148,9 +144,8 @@ pub enum Command {
         /// The revision that the rollout leads to. The command is refused if that has changed.
         to: Revision,
         /// The version of the state that the step was decided from. The command is refused if the service's declaration
-        /// or its rollout has changed since. Absent in logs of earlier releases.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        seen: Option<StateVersion>,
+        /// or its rollout has changed since.
+        seen: StateVersion,
         /// The step.
         step: RolloutStep,
     },
@@ -163,7 +158,7 @@ pub enum Command {
         /// The action.
         action: RolloutAction,
     },
-    /// Sets a service's number of replicas, whatever its file says. Only from version 3 of the commands on.
+    /// Sets a service's number of replicas, whatever its file says.
     Scale {
         /// The time.
         at: Timestamp,
@@ -172,21 +167,21 @@ pub enum Command {
         /// The number; `None` for the number in the file.
         replicas: Option<u32>,
     },
-    /// Sets the numbers of replicas that the leader has chosen by the load. Only from version 12 of the commands on.
+    /// Sets the numbers of replicas that the leader has chosen by the load.
     Autoscale {
         /// The time.
         at: Timestamp,
         /// The changes. Those that no longer fit the state are left out.
         changes: Vec<ReplicaChange>,
     },
-    /// Sets the sizes that the leader has chosen for services. Only from version 12 of the commands on.
+    /// Sets the sizes that the leader has chosen for services.
     Resize {
         /// The time.
         at: Timestamp,
         /// The changes. Those that no longer fit the state are left out.
         changes: Vec<SizeChange>,
     },
-    /// Gives replicas the sizes that their services want. Only from version 12 of the commands on.
+    /// Gives replicas the sizes that their services want.
     GrantSizes {
         /// The time.
         at: Timestamp,
@@ -195,19 +190,19 @@ pub enum Command {
         /// The sizes.
         grants: SizeGrants,
     },
-    /// Records the risks of nodes. Only from version 12 of the commands on.
+    /// Records the risks of nodes.
     Risks {
         /// The time.
         at: Timestamp,
         /// The nodes whose risks have changed; `None` for those that have none any more.
         changes: std::collections::BTreeMap<Name, Option<icefield_api::Risk>>,
     },
-    /// Records the traffic that the mesh has measured. Only from version 14 of the commands on.
+    /// Records the traffic that the mesh has measured.
     Traffic {
         /// The flows whose rates have changed; 0 for those that have ended.
         changes: Vec<icefield_spec::Flow>,
     },
-    /// Records the grades of the nodes' clocks. Only from version 15 of the commands on.
+    /// Records the grades of the nodes' clocks.
     Clocks {
         /// The time.
         at: Timestamp,
@@ -288,13 +283,12 @@ pub enum Command {
         /// The step.
         step: SecretStep,
     },
-    /// Records that all servers read the commands of this version. From then on they may be proposed, even while a
-    /// server is silent.
+    /// Raises the cluster version. The leader proposes it once every server supports that version.
     Upgrade {
-        /// The version; at least 3, because earlier versions were not recorded.
-        commands: u32,
+        /// The new cluster version.
+        to: ClusterVersion,
     },
-    /// Records the begin or the end of a machine's trouble. Only from version 3 of the commands on.
+    /// Records the begin or the end of a machine's trouble.
     Trouble {
         /// The time.
         at: Timestamp,
@@ -303,7 +297,7 @@ pub enum Command {
         /// The change.
         step: TroubleStep,
     },
-    /// Releases, selects or removes volumes for a user. Only from version 3 of the commands on.
+    /// Releases, selects or removes volumes for a user.
     Volume {
         /// The time.
         at: Timestamp,
@@ -312,7 +306,6 @@ pub enum Command {
     },
     /// Adds an entry to the audit log for something that changes nothing else: a refusal, a backup, a node that read
     /// secrets.
-    #[serde(rename = "denied")]
     Audit {
         /// The author, the operation and its outcome.
         facts: AuditFacts,

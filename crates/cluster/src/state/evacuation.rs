@@ -10,9 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::event::{EventDetails, NodeEvent};
 use super::{Effect, Refusal, State, Unknown};
 
-/// The version of the commands from which on every server answers agents, and unreachable nodes are evacuated.
-pub const RELAYED: u32 = 13;
-
 /// The replicas that were started elsewhere because their node is unreachable.
 ///
 /// The node gets no plan meanwhile. So if it is only cut off for a moment, its replicas still run when they are taken back.

@@ -143,7 +143,6 @@ mod tests {
     /// Returns a state with a database on both nodes, whose data is called "orders".
     fn placed() -> Sample {
         let mut sample = Sample::with(&NODES, &databases(&[("db", Some("orders"))]));
-        sample.done(Command::Upgrade { commands: crate::state::MOVABLE });
         sample.place("db/0", "n1");
         sample.place("db/1", "n2");
         sample

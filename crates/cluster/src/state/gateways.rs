@@ -5,9 +5,6 @@ use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
 
 use super::{SecretId, State};
 
-/// The version of the commands in which services can be gateways, or in a mesh.
-pub const GATEWAYS: u32 = 11;
-
 impl State {
     /// Gives the gateways in `plan` the newest versions of their secrets. They are not in the spec, so a renewed certificate makes no
     /// new version of it.

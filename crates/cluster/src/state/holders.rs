@@ -16,11 +16,6 @@ use super::{Effect, PlaceRefusal, Refusal, State};
 pub struct Holders(BTreeMap<ReplicaId, Name>);
 
 impl Holders {
-    /// Gives all singletons new names.
-    pub(super) fn rename(&mut self, renamed: impl Fn(&ReplicaId) -> ReplicaId) {
-        self.0 = std::mem::take(&mut self.0).into_iter().map(|(id, node)| (renamed(&id), node)).collect();
-    }
-
     /// Returns the node that may be running `replica`.
     pub fn get(&self, replica: &ReplicaId) -> Option<&Name> {
         self.0.get(replica)

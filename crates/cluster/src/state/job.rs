@@ -228,18 +228,18 @@ mod tests {
     use crate::state::sample::{Sample, name, refusal, replica, spec, time, unit};
     use crate::state::{Applied, Author, Proposal};
 
-    /// Returns a state in which the job "move" of the namespace "shop" has a run under way.
+    /// Returns a state in which the job "shop/move" has a run under way.
     fn begun() -> Sample {
         let mut declared = spec(&["n1", "n2"], &[]);
-        declared.jobs.insert(name("move"), Job { namespace: Some(name("shop")), ..Job::new(unit("a")) });
+        declared.jobs.insert(name("shop/move"), Job { namespace: Some(name("shop")), ..Job::new(unit("a")) });
         let mut sample = Sample::with(&["n1", "n2"], &declared);
-        let revision = sample.state.jobs["move"].revision;
+        let revision = sample.state.jobs["shop/move"].revision;
         sample.done(step(JobStep::Start { cause: RunCause::Declared, revision, next: None }));
         sample
     }
 
     fn step(step: JobStep) -> Command {
-        Command::Job { at: time(5), job: name("move"), step }
+        Command::Job { at: time(5), job: name("shop/move"), step }
     }
 
     fn ended(index: u32, succeeded: bool) -> Command {
@@ -253,7 +253,7 @@ mod tests {
     }
 
     fn put(sample: &mut Sample, text: &str, node: &str) -> Applied {
-        let revision = sample.state.jobs["move"].revision;
+        let revision = sample.state.jobs["shop/move"].revision;
         let to = Assignment { node: name(node), revision, ports: Default::default() };
         let change = Change { replica: replica(text), kind: ChangeKind::Place { to }, reason: "new".into() };
         sample.command(Command::Place { at: time(5), seen: sample.state.version, changes: vec![change] })
@@ -263,17 +263,17 @@ mod tests {
     fn no_attempt_begins_while_a_node_may_run_an_earlier_one() {
         let mut sample = begun();
         sample.done(step(JobStep::Attempt { run: 1 }));
-        assert_eq!(refusal(put(&mut sample, "move/1", "n1")), "move/1 is not declared");
-        assert!(matches!(put(&mut sample, "move/0", "n1"), Applied::Done(_)));
+        assert_eq!(refusal(put(&mut sample, "shop/move/1", "n1")), "shop/move/1 is not declared");
+        assert!(matches!(put(&mut sample, "shop/move/0", "n1"), Applied::Done(_)));
         assert!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot make another attempt now"));
-        sample.remove("move/0");
-        let attempt = &sample.state.jobs["move"].run.as_ref().unwrap().attempts[0];
+        sample.remove("shop/move/0");
+        let attempt = &sample.state.jobs["shop/move"].run.as_ref().unwrap().attempts[0];
         assert_eq!((attempt.outcome, attempt.node.as_ref()), (Some(AttemptOutcome::Lost), Some(&name("n1"))));
-        assert_eq!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run move/0");
+        assert_eq!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run shop/move/0");
         let (at, reason) = (6, "it has stopped it".into());
-        sample.done(Command::Release { at: time(at), replica: replica("move/0"), node: name("n1"), reason });
+        sample.done(Command::Release { at: time(at), replica: replica("shop/move/0"), node: name("n1"), reason });
         sample.done(step(JobStep::Attempt { run: 1 }));
-        assert_eq!(refusal(sample.command(ended(0, true))), "move/0 has ended already", "the next one has begun");
+        assert_eq!(refusal(sample.command(ended(0, true))), "shop/move/0 has ended already", "the next one has begun");
         let text = serde_json::to_string(&sample.state).unwrap();
         assert_eq!(serde_json::from_str::<State>(&text).unwrap().jobs, sample.state.jobs);
     }
@@ -282,12 +282,12 @@ mod tests {
     fn an_attempt_that_ended_leaves_its_node_at_once() {
         let mut sample = begun();
         sample.done(step(JobStep::Attempt { run: 1 }));
-        put(&mut sample, "move/0", "n1");
+        put(&mut sample, "shop/move/0", "n1");
         let generation = sample.generation("n1");
         sample.done(ended(0, true));
-        assert!(sample.state.placed.get(&replica("move/0")).is_none() && sample.state.holders.is_empty());
+        assert!(sample.state.placed.get(&replica("shop/move/0")).is_none() && sample.state.holders.is_empty());
         assert!(sample.generation("n1") > generation);
-        assert!(sample.state.jobs["move"].is_done());
+        assert!(sample.state.jobs["shop/move"].is_done());
         assert!(refusal(sample.command(ended(0, false))).contains("has ended already"));
     }
 

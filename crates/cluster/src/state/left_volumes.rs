@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 
-/// The version of the commands from which on the state lists volumes that are left behind.
-const LISTED: u32 = 3;
-
 /// The limit for each namespace. Only a service that is renamed again and again leaves more volumes, and it must not
 /// push out those of other namespaces.
 pub(super) const MOST: usize = 10_000;
@@ -63,17 +60,6 @@ impl LeftVolume {
 }
 
 impl LeftVolumes {
-    /// Names the owners with the namespaces of their volumes.
-    pub(super) fn add_namespaces(&mut self) {
-        let mut named: BTreeMap<ServiceName, Vec<LeftVolume>> = BTreeMap::new();
-        for (owner, volumes) in std::mem::take(&mut self.0) {
-            for volume in volumes {
-                named.entry(owner.in_namespace(volume.namespace.as_ref())).or_default().push(volume);
-            }
-        }
-        self.0 = named;
-    }
-
     /// Returns true if no volumes were left behind.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -149,9 +135,6 @@ impl LeftVolumes {
 impl State {
     /// Records that `replica`, or its job, leaves its volumes on `node`.
     pub(super) fn leave_volumes(&mut self, at: Timestamp, replica: &ReplicaId, node: &Name, reason: LeftReason) {
-        if self.commands < LISTED {
-            return;
-        }
         let index = (!self.is_job(&replica.service)).then_some(replica.index);
         let namespace = self.volumes_of(replica).cloned();
         let folder = self.special_folder(replica).cloned();
@@ -214,9 +197,9 @@ mod tests {
     /// Returns a state with two databases, the first on n1 and the second on n2.
     fn placed(namespace: Option<&str>) -> Sample {
         let mut sample = Sample::with(&NODES, &databases(2, namespace));
-        sample.done(Command::Upgrade { commands: LISTED });
-        sample.place("db/0", "n1");
-        sample.place("db/1", "n2");
+        let prefix = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
+        sample.place(&format!("{prefix}db/0"), "n1");
+        sample.place(&format!("{prefix}db/1"), "n2");
         sample
     }
 
@@ -255,40 +238,41 @@ mod tests {
     fn a_service_that_was_at_zero_finds_its_data() {
         let mut sample = placed(Some("bank"));
         sample.apply(&databases(0, Some("bank")));
-        sample.remove("db/0");
-        sample.remove("db/1");
-        assert_eq!(left(&sample), ["db/0 on n1: scaled down", "db/1 on n2: scaled down"]);
+        sample.remove("bank/db/0");
+        sample.remove("bank/db/1");
+        assert_eq!(left(&sample), ["bank/db/0 on n1: scaled down", "bank/db/1 on n2: scaled down"]);
         sample.apply(&databases(1, Some("bank")));
-        assert_eq!(sample.state.tied_to(&replica("db/0")), Some(&name("n1")));
-        assert_eq!(left(&sample), ["db/1 on n2: scaled down"]);
+        assert_eq!(sample.state.tied_to(&replica("bank/db/0")), Some(&name("n1")));
+        assert_eq!(left(&sample), ["bank/db/1 on n2: scaled down"]);
     }
 
     #[test]
     fn another_namespace_finds_nothing() {
         let mut sample = placed(Some("bank"));
         sample.apply(&spec(&NODES, &[]));
-        sample.remove("db/0");
-        sample.remove("db/1");
+        sample.remove("bank/db/0");
+        sample.remove("bank/db/1");
         sample.apply(&databases(2, Some("shop")));
-        assert_eq!((sample.state.tied_to(&replica("db/0")), left(&sample).len()), (None, 2));
+        assert_eq!((sample.state.tied_to(&replica("shop/db/0")), left(&sample).len()), (None, 2));
     }
 
     #[test]
     fn another_namespace_with_the_same_name_on_the_same_node_takes_nothing_away() {
         let mut sample = placed(Some("bank"));
-        let away = |sample: &mut Sample| {
+        let away = |sample: &mut Sample, text| {
             sample.apply(&spec(&NODES, &[]));
-            sample.remove("db/0");
+            sample.remove(text);
         };
-        away(&mut sample);
-        sample.remove("db/1");
+        away(&mut sample, "bank/db/0");
+        sample.remove("bank/db/1");
         sample.apply(&databases(1, Some("shop")));
-        sample.place("db/0", "n1");
-        away(&mut sample);
-        let of = |text| sample.state.left.find(&owner("db/0"), &name("n1"), Some(&name(text))).is_some();
+        sample.place("shop/db/0", "n1");
+        away(&mut sample, "shop/db/0");
+        let of =
+            |text| sample.state.left.find(&owner(&format!("{text}/db/0")), &name("n1"), Some(&name(text))).is_some();
         assert!(of("bank") && of("shop"));
         sample.apply(&databases(1, Some("bank")));
-        assert_eq!(sample.state.tied_to(&replica("db/0")), Some(&name("n1")));
+        assert_eq!(sample.state.tied_to(&replica("bank/db/0")), Some(&name("n1")));
     }
 
     #[test]

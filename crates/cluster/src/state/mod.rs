@@ -15,6 +15,7 @@ mod base_record;
 mod base_step;
 mod carry_out;
 mod clocks;
+mod cluster_version;
 mod command;
 mod evacuation;
 mod event;
@@ -73,15 +74,15 @@ mod trust;
 mod volume_step;
 mod volumes;
 
-pub use self::gateways::GATEWAYS;
 pub use audit::Audit;
 pub use author::Author;
-pub use autoscale::{AUTOSCALED, ReplicaChange};
+pub use autoscale::ReplicaChange;
 pub use base_record::{BaseNode, BaseRecord, SwitchProgress};
 pub use base_step::BaseStep;
-pub use clocks::{CLOCKS, ClockGrade};
+pub use clocks::ClockGrade;
+pub use cluster_version::UnsupportedVersion;
 pub use command::{Applied, Command, RebalanceStep, RolloutStep};
-pub use evacuation::{Evacuation, RELAYED};
+pub use evacuation::Evacuation;
 pub use event::{
     EventDetails, EventRecord, JobEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent, SecretEvent,
     SpecEvent, SystemEvent, TroubleEvent, TrustEvent, UntieReason, VolumeEvent,
@@ -95,8 +96,6 @@ pub use job_step::JobStep;
 pub use lease::FormerLease;
 pub use left_volumes::{LeftVolume, LeftVolumes};
 pub use moves::{MoveEnd, VolumeMove, VolumeMoves};
-pub use names::NAMED;
-pub(crate) use names::ReportedNames;
 pub use node_record::NodeRecord;
 pub use packages::packages_of;
 pub use past_specs::KeptSpecs;
@@ -106,10 +105,10 @@ pub use refusal::{
     AccessRefusal, GitRefusal, JobRefusal, NodeRefusal, PlaceRefusal, Refusal, RestartRefusal, RolloutRefusal,
     SecretRefusal, SpecRefusal, TrustRefusal, Unknown, VolumeRefusal,
 };
-pub use releases::{KeptReleases, SIDE_BY_SIDE};
+pub use releases::KeptReleases;
 pub use request::{Proposal, Request};
 pub use requests::Requests;
-pub use reservations::{RESERVATIONS, ReleaseCause, Reservations};
+pub use reservations::{ReleaseCause, Reservations};
 pub use restart::Restart;
 pub use rollout_record::Rollout;
 pub use rollout_subject::{RolloutSubject, RolloutTarget};
@@ -119,17 +118,17 @@ pub use service_record::ServiceRecord;
 pub use shortlist::Shortlist;
 pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use ties::Ties;
-pub use traffic::{DECLARED_TRAFFIC, MEASURED_TRAFFIC, TrafficTable};
+pub use traffic::TrafficTable;
 pub use troubles::{TroubleStep, Troubles};
 pub use trust::{
-    Enrolment, JoinRecord, JoinTokenUse, POOLED, PoolGrant, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY,
+    Enrolment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY,
 };
-pub use volume_step::{MOVABLE, VolumeStep};
+pub use volume_step::VolumeStep;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use icefield_api::{FollowStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
+use icefield_api::{ClusterVersion, FollowStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
 use imbl::OrdMap;
@@ -183,13 +182,9 @@ pub struct State {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<ServiceName, JobRecord>,
     /// The number of attempts of jobs so far, and the index of the next one.
-    #[serde(default)]
     pub attempts: u32,
-    /// The newest version of the commands that all servers read; see [`Command::Upgrade`]. 0 before version 3. A new
-    /// behaviour of existing commands starts with it, so that the state stays the same on all servers during an
-    /// upgrade.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub commands: u32,
+    /// The newest version that all servers support. It only rises; see [`Command::required_version`].
+    pub cluster_version: ClusterVersion,
     /// The troubles of machines that have been logged as events. So there is one event of each, whichever server leads.
     #[serde(default, skip_serializing_if = "Troubles::is_empty")]
     pub troubles: Troubles,
@@ -243,10 +238,6 @@ pub struct State {
     pub requests: Requests,
 }
 
-/// The version of the commands from which on the state stores refusals and events as data. Servers of earlier releases
-/// store them in words.
-pub const TYPED: u32 = 4;
-
 /// The extent of the changes that a command has made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
@@ -274,10 +265,6 @@ impl State {
     pub fn declares(&self, node: &str) -> bool {
         self.spec.as_ref().is_some_and(|spec| spec.fleet_node(node).is_some())
     }
-}
-
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 fn no_secrets(secrets: &Arc<Secrets>) -> bool {

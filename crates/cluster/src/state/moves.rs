@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{CopyFailure, LeftReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::{MOVES_SCHEMA, NodePlan, VolumeFetch, VolumeFolder, VolumeSend};
+use icefield_plan::{NodePlan, VolumeFetch, VolumeFolder, VolumeSend};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -90,9 +90,6 @@ impl State {
             let record = record.ok_or_else(|| VolumeRefusal::NoSuchNode { node: end.clone() })?;
             if record.lost {
                 return Err(VolumeRefusal::NodeLost { node: end.clone() });
-            }
-            if record.plan_schema < MOVES_SCHEMA {
-                return Err(VolumeRefusal::OldAgent { node: end.clone() });
             }
         }
         if self.left.find(owner, to, self.volumes_of(&replica)).is_some() {
@@ -183,9 +180,6 @@ impl State {
                 plan.fetches.insert(replica.clone(), fetch);
             }
         }
-        if !plan.sends.is_empty() || !plan.fetches.is_empty() {
-            plan.schema = plan.schema.max(MOVES_SCHEMA);
-        }
     }
 }
 
@@ -212,7 +206,6 @@ mod tests {
 
     fn placed() -> Sample {
         let mut sample = Sample::with(&NODES, &database(1));
-        sample.done(Command::Upgrade { commands: crate::state::MOVABLE });
         sample.place("db/0", "n1");
         sample
     }

@@ -26,9 +26,7 @@ impl State {
 
     pub(super) fn node(&mut self, at: Timestamp, node: &Name, action: NodeAction) -> Result<Effect, Refusal> {
         let declared = self.declares(node.as_str());
-        // Servers of earlier releases refuse this, and the state must be the same on all.
-        let removes_unseen = self.trust.is_sealed() && self.has_unseen(node);
-        if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && removes_unseen {
+        if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && self.has_unseen(node) {
             Arc::make_mut(&mut self.trust).expel(&Identity::Node(node.clone()), at);
             self.log(at, EventDetails::Node { node: node.clone(), event: NodeEvent::RemovedUnseen });
             return Ok(Effect::Noted);

@@ -14,17 +14,12 @@ pub struct NodeRecord {
     pub capacity: Capacity,
     /// The agent's drivers.
     pub drivers: Vec<String>,
-    /// The newest schema of node plans that the agent reads; 0 if it did not say.
-    #[serde(default)]
-    pub plan_schema: u32,
     /// The time when the agent was started, by its own clock.
-    #[serde(default)]
     pub started: Timestamp,
     /// True if the node was declared lost.
     pub lost: bool,
     /// True if an operator has removed the node: it counts as lost until another agent joins. The record stays, because
     /// the numbers of generations must not start again.
-    #[serde(default)]
     pub removed: bool,
     /// True if the node takes no new replicas.
     pub cordoned: bool,

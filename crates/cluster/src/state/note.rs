@@ -11,7 +11,7 @@ impl State {
             return Effect::Nothing;
         }
         for (kind, subject, message) in notes {
-            self.log(at, EventDetails::Worded { kind, subject, message });
+            self.log(at, EventDetails::Note { kind, subject, message });
         }
         Effect::Noted
     }

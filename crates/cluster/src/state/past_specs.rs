@@ -40,16 +40,6 @@ impl KeptSpecs {
         self.0.iter().map(|kept| &*kept.spec)
     }
 
-    /// Names the services and jobs of all specs with their namespaces.
-    pub(super) fn add_namespaces(&mut self) {
-        for kept in &mut self.0 {
-            let mut spec = Spec::clone(&kept.spec);
-            // Two of the same name could not be declared when these specs were in force.
-            let _ = spec.with_namespaces();
-            kept.spec = Arc::new(spec.resolve().into_spec());
-        }
-    }
-
     /// Adds the spec that was in force until now, and drops the oldest ones beyond the limits.
     fn add(&mut self, version: StateVersion, spec: Arc<Spec>) {
         if self.0.back().is_some_and(|last| last.spec == spec) {

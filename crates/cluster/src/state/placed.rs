@@ -49,14 +49,6 @@ impl From<StoredPlacement> for Placed {
 }
 
 impl Placed {
-    /// Gives all replicas new names. Whoever follows the placement must read all of it again.
-    pub(super) fn rename(&mut self, renamed: impl Fn(&ReplicaId) -> ReplicaId) {
-        let placement = self.placement.iter().map(|(id, assignment)| (renamed(&id), assignment.clone())).collect();
-        let decisions =
-            std::mem::take(&mut self.decisions).into_iter().map(|(id, made)| (renamed(&id), made)).collect();
-        *self = StoredPlacement { placement, decisions }.into();
-    }
-
     /// Returns the node, revision and ports of every replica.
     pub fn placement(&self) -> &Placement {
         &self.placement

@@ -12,14 +12,13 @@ pub(super) struct NodeFacts {
     pub(super) api: String,
     pub(super) capacity: Capacity,
     pub(super) drivers: Vec<String>,
-    pub(super) plan_schema: u32,
     pub(super) started: Timestamp,
 }
 
 impl State {
     /// Records the facts of a node.
     pub(super) fn register(&mut self, at: Timestamp, node: Name, facts: NodeFacts) -> Effect {
-        let NodeFacts { address, api, capacity, drivers, plan_schema, started } = facts;
+        let NodeFacts { address, api, capacity, drivers, started } = facts;
         let event = match self.nodes.get_mut(&node) {
             None => {
                 let record = NodeRecord {
@@ -27,7 +26,6 @@ impl State {
                     api,
                     capacity,
                     drivers,
-                    plan_schema,
                     started,
                     lost: false,
                     removed: false,
@@ -45,8 +43,7 @@ impl State {
                 let same = record.address == address
                     && record.api == api
                     && record.capacity == capacity
-                    && record.drivers == drivers
-                    && record.plan_schema == plan_schema;
+                    && record.drivers == drivers;
                 if same && !again && record.started == started {
                     return Effect::Nothing;
                 }
@@ -57,7 +54,6 @@ impl State {
                 record.api = api;
                 record.capacity = capacity;
                 record.drivers = drivers;
-                record.plan_schema = plan_schema;
                 record.started = started;
                 match (again, moved, same) {
                     (true, ..) => NodeEvent::Rejoined,

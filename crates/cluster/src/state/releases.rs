@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Applied, Author, Command, SpecRefusal, State};
 
-/// The version of the commands from which on there are declarations of teams, repositories and followed branches.
-pub const SIDE_BY_SIDE: u32 = 10;
-
 /// The most releases that are kept of one declaration.
 const RELEASES: usize = 10;
 /// The limit for the size of a declaration's past specs as JSON, in bytes. The two newest are kept in any case.

@@ -43,27 +43,11 @@ mod tests {
     use icefield_api::EventKind;
 
     use super::*;
-    use crate::state::sample::{Sample, name, refusal, spec, time, version};
-    use crate::state::{Applied, ExpectedState, Outdated, TYPED, Unknown};
+    use crate::state::sample::{Sample, name, spec, time, version};
+    use crate::state::{Applied, ExpectedState, Outdated, Unknown};
 
     fn again(proposal: &Proposal) -> Proposal {
         serde_json::from_str(&serde_json::to_string(proposal).unwrap()).unwrap()
-    }
-
-    #[test]
-    fn an_entry_of_before_there_were_requests_is_understood() {
-        let old = r#"{"command":"note","at":3,"notes":[["leader","server s1","s1 leads now"]]}"#;
-        let notes = vec![(EventKind::Leader, "server s1".to_owned(), "s1 leads now".to_owned())];
-        let command = Command::Note { at: time(3), notes };
-        assert_eq!(
-            serde_json::from_str::<Proposal>(old).unwrap(),
-            Proposal { command: command.clone(), request: None, author: None, clock_error: None }
-        );
-        assert_eq!(serde_json::to_string(&Proposal::from(command)).unwrap(), old);
-        let apply = Command::Apply { at: time(1), spec: Box::new(spec(&["n1"], &[("web", "a", 2)])), expect: None };
-        let old = serde_json::to_string(&apply).unwrap();
-        assert!(!old.contains("expect"));
-        assert_eq!(serde_json::from_str::<Proposal>(&old).unwrap(), apply.into());
     }
 
     fn note(key: &str, text: &str) -> Proposal {
@@ -104,14 +88,9 @@ mod tests {
             Proposal { command, request: request(key), author: None, clock_error: None }
         };
         let refused = Applied::Refused(Unknown::Node(name("n2")).into());
-        assert_eq!(sample.command(drain("early")), refused);
-        let worded = serde_json::to_string(&sample.state.requests).unwrap();
-        assert!(worded.contains(r#""applied":{"Refused":"there is no node n2; "#), "as earlier releases do: {worded}");
-        sample.done(Command::Upgrade { commands: TYPED });
-        assert_eq!(sample.command(drain("late")), refused);
+        assert_eq!(sample.command(drain("drain")), refused);
         sample.register("n2", "10.0.0.2");
-        assert_eq!(sample.command(drain("late")), refused);
-        assert_eq!(refusal(sample.command(drain("early"))), refusal(refused));
+        assert_eq!(sample.command(drain("drain")), refused);
 
         let next = spec(&["n1"], &[("web", "a", 1)]);
         let apply = |basis| {

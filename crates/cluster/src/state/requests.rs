@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn is_read_as_it_is_written() {
         let mut requests = Requests::default();
-        requests.remember(request(1, time(5)), Applied::Refused(Refusal::Worded("no".into())));
+        requests.remember(request(1, time(5)), Applied::Refused(Refusal::Spec(crate::state::SpecRefusal::NoFleet)));
         requests.remember(request(3, time(5)), Applied::Refused(Unknown::Spec.into()));
         requests.remember(request(2, time(90_000)), Applied::Unchanged(version(2)));
         let text = serde_json::to_string(&requests).unwrap();

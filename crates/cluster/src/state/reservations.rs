@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::event::{EventDetails, RebalanceEvent};
 use super::{Effect, Refusal, State};
 
-/// The version of the commands that knows reservations, rules for rebalancing, gangs and quantum runs.
-pub const RESERVATIONS: u32 = 16;
-
 /// The reservations of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reservations {

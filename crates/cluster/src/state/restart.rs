@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::ReplicaId;
-use icefield_plan::{NodePlan, RESTARTS_SCHEMA};
-use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
+use icefield_plan::NodePlan;
+use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, PlacementEvent, RolloutEvent};
@@ -20,22 +20,16 @@ pub struct Restart {
 }
 
 impl State {
-    /// Returns the number of `replica`'s last restart for its agent; 0 if it was not restarted, or if the agent cannot
-    /// restart replicas.
+    /// Returns the number of `replica`'s last restart for its agent; 0 if it was not restarted.
     pub(crate) fn restart_of(&self, replica: &ReplicaId) -> u64 {
         let restart = self.services.get(&replica.service).and_then(|record| record.restarts.get(&replica.index));
-        let node = || self.nodes.get(&self.placed.get(replica)?.node);
-        let can_restart = |_: &_| node().is_some_and(|record| record.plan_schema >= RESTARTS_SCHEMA);
-        restart.filter(can_restart).map_or(0, |version| version.get())
+        restart.map_or(0, |version| version.get())
     }
 
     /// Writes the numbers of the replicas' last restarts into `plan`.
     pub(super) fn plan_restarts(&self, plan: &mut NodePlan) {
         for (id, replica) in &mut plan.replicas {
             replica.restart = self.restart_of(id);
-            if replica.restart > 0 {
-                plan.schema = plan.schema.max(RESTARTS_SCHEMA);
-            }
         }
     }
 
@@ -51,20 +45,19 @@ impl State {
 
     /// Starts a restart of all replicas of a service.
     pub(super) fn restart(&mut self, at: Timestamp, service: &ServiceName) -> Result<Effect, Refusal> {
-        let placed: Vec<ReplicaIndex> =
-            self.placed.placement().service(service.as_str()).map(|(index, _)| index).collect();
-        self.check_restart(service, &placed)?;
+        let placed = self.placed.placement().service(service.as_str()).count();
+        self.check_restart(service)?;
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         if declared.is_some_and(|declared| !declared.daemon && declared.replicas == 0) {
             return Err(RestartRefusal::NoReplicas { service: service.clone() }.into());
         }
-        if placed.is_empty() {
+        if placed == 0 {
             return Err(RestartRefusal::NonePlaced { service: service.clone() }.into());
         }
         let record = self.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
         check_rollout(service, record)?;
         record.rollout.begin_restart(at);
-        let event = RolloutEvent::RestartStarted { replicas: placed.len() as u64 };
+        let event = RolloutEvent::RestartStarted { replicas: placed as u64 };
         self.log(at, EventDetails::Rollout { subject: RolloutSubject::Service(service.clone()), event });
         Ok(Effect::Basis)
     }
@@ -78,7 +71,7 @@ impl State {
         index: ReplicaIndex,
     ) -> Result<Effect, Refusal> {
         let replica = ReplicaId::new(service.clone(), index);
-        self.check_restart(service, &[index])?;
+        self.check_restart(service)?;
         let Some(assignment) = self.placed.get(&replica) else {
             return Err(RestartRefusal::NotPlaced { replica }.into());
         };
@@ -109,17 +102,12 @@ impl State {
         self.refresh(&nodes);
     }
 
-    /// Refuses to restart a service that is no longer declared, and replicas whose agents are of an earlier release.
-    fn check_restart(&self, service: &ServiceName, indexes: &[ReplicaIndex]) -> Result<(), RestartRefusal> {
+    /// Refuses to restart a service that is no longer declared.
+    fn check_restart(&self, service: &ServiceName) -> Result<(), RestartRefusal> {
         if !self.spec.as_ref().is_some_and(|spec| spec.services.contains_key(service)) {
             return Err(RestartRefusal::Undeclared { service: service.clone() });
         }
-        let nodes = indexes.iter().filter_map(|index| self.placed.get(&ReplicaId::new(service.clone(), *index)));
-        let is_older = |node: &&Name| self.nodes.get(*node).is_some_and(|record| record.plan_schema < RESTARTS_SCHEMA);
-        match nodes.map(|assignment| &assignment.node).find(is_older) {
-            Some(node) => Err(RestartRefusal::OldAgent { node: node.clone() }),
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -140,7 +128,6 @@ fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), Re
 #[cfg(test)]
 mod tests {
     use icefield_api::RolloutAction;
-    use icefield_plan::{PLAN_SCHEMA, VOLUMES_SCHEMA};
 
     use super::*;
     use crate::state::sample::{Sample, name, refusal, replica, revision, spec, time};
@@ -158,10 +145,10 @@ mod tests {
         Command::Steer { at: time(90), service: name("web"), action }
     }
 
-    fn planned(sample: &Sample, node: &str, text: &str) -> (u32, u64) {
+    fn planned(sample: &Sample, node: &str, text: &str) -> u64 {
         let generation = sample.state.node_plan(&name(node)).unwrap();
         assert_eq!(generation.hash, generation.plan.hash());
-        (generation.plan.schema, generation.plan.replicas[&replica(text)].restart)
+        generation.plan.replicas[&replica(text)].restart
     }
 
     #[test]
@@ -170,16 +157,16 @@ mod tests {
         let before = (sample.generation("n1"), sample.generation("n2"));
         sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
         assert_eq!((sample.generation("n1"), sample.generation("n2")), (before.0, before.1 + 1));
-        assert_eq!(planned(&sample, "n1", "web/0"), (PLAN_SCHEMA, 0));
-        assert_eq!(planned(&sample, "n2", "web/1"), (RESTARTS_SCHEMA, sample.state.version.get()));
+        assert_eq!(planned(&sample, "n1", "web/0"), 0);
+        assert_eq!(planned(&sample, "n2", "web/1"), sample.state.version.get());
         assert_eq!(sample.last_message(), "restarted on n2: someone asked for it");
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done);
-        let first = planned(&sample, "n2", "web/1").1;
+        let first = planned(&sample, "n2", "web/1");
         sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
-        assert!(planned(&sample, "n2", "web/1").1 > first, "once more");
+        assert!(planned(&sample, "n2", "web/1") > first, "once more");
         sample.remove("web/1");
         sample.place("web/1", "n1");
-        assert_eq!(planned(&sample, "n1", "web/1"), (PLAN_SCHEMA, 0), "its process is a new one there");
+        assert_eq!(planned(&sample, "n1", "web/1"), 0, "its process is a new one there");
         let refused = sample.command(steer(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
         assert_eq!(refusal(refused), "web/7 is on no node, so there is nothing to restart");
     }
@@ -195,7 +182,7 @@ mod tests {
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.entry(None), before.entry(None));
         sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
-        assert!(planned(&sample, "n1", "web/0").1 > 0 && planned(&sample, "n2", "web/1").1 == 0);
+        assert!(planned(&sample, "n1", "web/0") > 0 && planned(&sample, "n2", "web/1") == 0);
         let again = sample.command(steer(RolloutAction::Restart));
         assert!(refusal(again).contains("being restarted already"));
         sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
@@ -217,33 +204,5 @@ mod tests {
         assert_eq!(record.past.back().unwrap().state, RolloutState::Done);
         let refused = sample.command(steer(RolloutAction::Restart));
         assert!(refusal(refused).contains("under way"));
-    }
-
-    #[test]
-    fn an_older_agent_is_told_of_no_restart() {
-        let mut sample = settled();
-        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(0))));
-        let register = |sample: &mut Sample, plan_schema| {
-            let record = sample.state.nodes["n1"].clone();
-            let (address, api, capacity, drivers) = (record.address, record.api, record.capacity, record.drivers);
-            let node = name("n1");
-            sample.done(Command::Register {
-                at: time(1),
-                node,
-                address,
-                api,
-                capacity,
-                drivers,
-                plan_schema,
-                started: time(9),
-            });
-        };
-        register(&mut sample, VOLUMES_SCHEMA);
-        assert_eq!(planned(&sample, "n1", "web/0"), (PLAN_SCHEMA, 0));
-        for action in [RolloutAction::Restart, RolloutAction::RestartReplica(ReplicaIndex::new(0))] {
-            let refused = sample.command(steer(action));
-            assert!(refusal(refused).contains("agent of n1 is of an earlier"));
-        }
-        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
     }
 }

@@ -8,10 +8,6 @@ use super::event::{EventBatch, EventDetails};
 use super::rollout_steps::RolledService;
 use super::{Effect, Refusal, RolloutRefusal, RolloutStep, RolloutSubject, State, Unknown};
 
-/// The version of the commands from which on a rollout starts after all earlier decisions and questions, whatever the
-/// leader's clock says.
-pub(super) const ORDERED: u32 = 3;
-
 impl State {
     /// Takes a step of a service's rollout to the revision `to`.
     pub(super) fn rollout(
@@ -69,14 +65,9 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Returns true if rollouts are dated with [`super::Rollout::start_after`].
-    pub(super) const fn orders_rollouts(&self) -> bool {
-        self.commands >= ORDERED
-    }
-
     /// Refuses a step that was decided before the service's declaration or its rollout changed.
-    pub(super) fn check_rollout_basis(&self, service: &ServiceName, seen: Option<StateVersion>) -> Result<(), Refusal> {
-        check_step(self.services.get(service).map(|record| record.basis).unwrap_or_default(), seen)
+    pub(super) fn check_rollout_basis(&self, service: &ServiceName, seen: StateVersion) -> Result<(), Refusal> {
+        check_step(self.services.get(service).map(|record| record.basis).unwrap_or_default(), Some(seen))
     }
 }
 
@@ -120,7 +111,13 @@ mod tests {
     }
 
     fn try_step(sample: &mut Sample, to: &str, step: RolloutStep) -> Applied {
-        sample.command(Command::Rollout { at: time(50), service: name("web"), to: revision(to), seen: None, step })
+        sample.command(Command::Rollout {
+            at: time(50),
+            service: name("web"),
+            to: revision(to),
+            seen: sample.state.version,
+            step,
+        })
     }
 
     #[test]
@@ -188,8 +185,13 @@ mod tests {
         assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Refused(_)));
         let beyond = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(2)] };
         assert_eq!(refusal(try_step(&mut sample, "b", beyond)), "web/2 is not declared");
-        let unknown =
-            Command::Rollout { at: time(1), service: name("api"), to: revision("a"), seen: None, step: fail() };
+        let unknown = Command::Rollout {
+            at: time(1),
+            service: name("api"),
+            to: revision("a"),
+            seen: sample.state.version,
+            step: fail(),
+        };
         assert_eq!(refusal(sample.command(unknown)), "there is no service api");
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         let again = try_step(&mut sample, "b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
@@ -204,7 +206,7 @@ mod tests {
         sample.apply(&spec(&["n1"], &[("web", "b", 3)]));
         let advance = |seen| {
             let step = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] };
-            Command::Rollout { at: time(50), service: name("web"), to: revision("b"), seen: Some(seen), step }
+            Command::Rollout { at: time(50), service: name("web"), to: revision("b"), seen, step }
         };
         let basis = sample.state.services["web"].basis;
         assert_eq!(sample.command(advance(seen)), Applied::Refused(Refusal::Stale { seen, basis }));

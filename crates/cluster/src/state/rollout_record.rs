@@ -19,10 +19,8 @@ pub struct Rollout {
     /// The state.
     pub state: RolloutState,
     /// The phase, while the rollout is under way.
-    #[serde(default)]
     pub phase: RolloutPhase,
     /// The time when the phase began.
-    #[serde(default)]
     pub since: Timestamp,
     /// The time when a user paused it; `None` if it is not paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -109,7 +109,6 @@ impl Sample {
             api,
             capacity,
             drivers,
-            plan_schema: icefield_plan::NEWEST_PLAN_SCHEMA,
             started: time(1),
         })
     }
@@ -136,7 +135,13 @@ impl Sample {
     /// Takes a step of the rollout of "web" to `version`.
     pub(crate) fn step(&mut self, version: &str, step: RolloutStep) {
         let to = revision(version);
-        self.done(Command::Rollout { at: time(self.version.get()), service: name("web"), to, seen: None, step });
+        self.done(Command::Rollout {
+            at: time(self.version.get()),
+            service: name("web"),
+            to,
+            seen: self.state.version,
+            step,
+        });
     }
 
     pub(crate) fn generation(&self, node: &str) -> u64 {

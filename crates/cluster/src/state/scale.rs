@@ -11,7 +11,7 @@ use icefield_spec::{Service, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, SpecEvent};
-use super::{AUTOSCALED, Effect, Refusal, SpecRefusal, State, Unknown};
+use super::{Effect, Refusal, SpecRefusal, State, Unknown};
 
 /// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
 /// the scale.
@@ -20,11 +20,6 @@ use super::{AUTOSCALED, Effect, Refusal, SpecRefusal, State, Unknown};
 pub struct Scales(BTreeMap<ServiceName, Scale>);
 
 impl Scales {
-    /// Gives all services new names.
-    pub(super) fn rename(&mut self, renamed: impl Fn(&ServiceName) -> ServiceName) {
-        self.0 = std::mem::take(&mut self.0).into_iter().map(|(name, scale)| (renamed(&name), scale)).collect();
-    }
-
     /// Returns true if no service is scaled.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -125,9 +120,7 @@ impl State {
         }
         let former = self.spec.clone();
         let events = self.take_up(version, at, spec.resolve());
-        if self.commands >= AUTOSCALED {
-            self.refresh(&self.with_other_mesh(former.as_deref()));
-        }
+        self.refresh(&self.with_other_mesh(former.as_deref()));
         self.log_all(events);
         if let Some(entry) = self.history.back_mut() {
             entry.scaled_to = Some(after);
@@ -218,7 +211,7 @@ mod tests {
             };
             sample.command(Proposal { command, request: None, author: Some(author), clock_error: None })
         };
-        let scale = || Command::Scale { at: time(7), service: name("web"), replicas: Some(5) };
+        let scale = || Command::Scale { at: time(7), service: name("front/web"), replicas: Some(5) };
         assert!(matches!(by("back", scale()), Applied::Refused(_)));
         assert!(matches!(by("front", scale()), Applied::Done(_)));
         let apply = |spec: Spec| Command::Apply { at: time(8), spec: Box::new(spec), expect: None };
@@ -226,7 +219,7 @@ mod tests {
         let mut other = file("b");
         other.services.get_mut("web").unwrap().replicas = 4;
         assert!(matches!(by("back", apply(other)), Applied::Refused(_)));
-        assert_eq!(replicas(&sample), 5);
+        assert_eq!(sample.state.spec.as_ref().unwrap().services["front/web"].replicas, 5);
         let reported: Vec<_> =
             sample.state.history.iter().map(|entry| (entry.by.as_deref(), entry.scaled_to)).collect();
         assert_eq!(reported, [(None, None), (Some("user of-front"), Some(5)), (Some("user of-back"), None)]);

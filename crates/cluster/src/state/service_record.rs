@@ -41,7 +41,6 @@ pub struct ServiceRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<ChosenSizes>,
     /// The last version with a change that steps of the rollout depend on: of the declaration or the rollout itself.
-    #[serde(default)]
     pub basis: StateVersion,
     /// The rollout under way, or the last one.
     pub rollout: Rollout,

@@ -19,7 +19,7 @@ impl State {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let replicas = declared.map_or(0, |declared| declared.replicas);
         let placed = revisions(self.placed.placement(), service);
-        let decided = self.placed.last_decided(service).filter(|_| self.orders_rollouts());
+        let decided = self.placed.last_decided(service);
         let Some(record) = self.services.get_mut(service).filter(|_| declared.is_some()) else {
             return Err(Unknown::Service(service.clone()).into());
         };

@@ -19,12 +19,6 @@ pub struct Ties {
 }
 
 impl Ties {
-    /// Gives all services and jobs new names.
-    pub(super) fn rename(&mut self, renamed: impl Fn(&ServiceName) -> ServiceName) {
-        self.services =
-            std::mem::take(&mut self.services).into_iter().map(|(name, ties)| (renamed(&name), ties)).collect();
-    }
-
     /// Returns the node that `replica` is tied to.
     pub fn get(&self, replica: &ReplicaId) -> Option<&Name> {
         self.services.get(&replica.service)?.get(&replica.index)
@@ -278,7 +272,7 @@ mod tests {
             at: time(1),
             service: name("web"),
             to: with_volumes,
-            seen: None,
+            seen: sample.state.version,
             step: RolloutStep::Finish,
         });
         sample.apply(&spec(&NODES, &[("web", "b", 2)]));

@@ -7,11 +7,6 @@ use icefield_spec::{Bytes, Flow, ServiceName};
 
 use super::{Effect, State};
 
-/// The version of the commands in which traffic can be declared.
-pub const DECLARED_TRAFFIC: u32 = 13;
-/// The version of the commands in which the mesh can measure it.
-pub const MEASURED_TRAFFIC: u32 = 14;
-
 /// The bytes per second of each caller with the services that it calls.
 pub type TrafficTable = BTreeMap<ServiceName, BTreeMap<ServiceName, Bytes>>;
 

@@ -47,7 +47,7 @@ pub enum VolumeStep {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         namespace: Option<Name>,
     },
-    /// Begins to move a replica's volumes to another node. Only from version [`MOVABLE`] of the commands on, like all that follow.
+    /// Begins to move a replica's volumes to another node.
     Move {
         /// The owner.
         owner: VolumeOwner,
@@ -74,9 +74,6 @@ pub enum VolumeStep {
         copied: bool,
     },
 }
-
-/// The version of the commands from which on volumes can have names, and move to other nodes.
-pub const MOVABLE: u32 = 7;
 
 impl State {
     /// Carries out a user's action on volumes, or a step of their move.

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use icefield_api::Endpoints;
 use icefield_placement::{Assignment, ReplicaId};
@@ -70,19 +70,15 @@ pub fn changed_endpoints(
     node: &Name,
     known: &BTreeMap<ServiceName, Option<Revision>>,
 ) -> BTreeMap<ServiceName, Endpoints> {
-    // Agents of earlier versions, which have no proxy, refuse endpoints with zones.
+    // Only proxies use zones.
     let zones = state.spec.as_deref().filter(|spec| !known.is_empty() && has_proxy(state, spec, node));
-    let all = known.iter().filter_map(|(service, revision)| {
-        // An agent may not have the first plan with the new names yet.
-        let is_former = state.is_named() && service.namespace().is_none() && !state.services.contains_key(service);
-        let found =
-            if is_former { state.find_name(&service.clone().into(), &BTreeSet::new()) } else { Ok(service.clone()) };
-        let mut endpoints = serving(state, seen, &found.ok()?);
+    let all = known.iter().map(|(service, revision)| {
+        let mut endpoints = serving(state, seen, service);
         for endpoint in &mut endpoints {
             let node = zones.and_then(|spec| spec.fleet_node(endpoint.node.as_str()));
             endpoint.zone = node.and_then(|node| node.machine.labels.get(Endpoint::ZONE).cloned());
         }
-        Some((service, revision, Endpoints::new(endpoints)))
+        (service, revision, Endpoints::new(endpoints))
     });
     let changed = all.filter(|(_, revision, endpoints)| **revision != Some(endpoints.revision));
     changed.map(|(service, _, endpoints)| (service.clone(), endpoints)).collect()
@@ -98,7 +94,7 @@ fn serves(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &
     if state.nodes.get(node).is_none_or(|record| record.lost) {
         return false;
     }
-    if seen.node(node).is_none() || seen.has_former_names(state) {
+    if seen.node(node).is_none() {
         return true;
     }
     let report = seen.report(node, replica);

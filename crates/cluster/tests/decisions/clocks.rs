@@ -1,7 +1,6 @@
 //! Services that need a good clock.
 
 use icefield_api::{ClockBound, ClockReport, ClockState};
-use icefield_cluster::state::CLOCKS;
 use icefield_cluster::view::plan_report;
 use icefield_spec::{Base, CLOCK_LABEL, Condition, Name, Nanos, Spec, TimeSync, Timestamp};
 
@@ -38,7 +37,6 @@ fn node(world: &World) -> Option<String> {
 
 fn world() -> World {
     let mut world = World::new(3);
-    world.state.commands = CLOCKS;
     world.apply(&timed());
     world
 }
@@ -78,7 +76,6 @@ fn a_clock_that_wavers_loses_its_replicas_each_time_but_gets_them_back_only_a_fe
 #[test]
 fn a_file_can_declare_a_source_and_its_first_user_at_once() {
     let mut world = World::settled(&web(3, "v1", 1));
-    world.state.commands = CLOCKS;
     assert!(plan_report(&world.state, &timed().resolve()).unplaced.is_empty());
     world.apply(&timed());
     world.run(1_000);

@@ -89,7 +89,6 @@ fn command() -> impl Strategy<Value = Command> {
         api: "http://10.0.0.1:1".into(),
         capacity: Capacity { cpu: Cpu::from_millis(1), memory: Bytes::new(1), ports: None },
         drivers: vec!["exec".into()],
-        plan_schema: icefield_plan::NEWEST_PLAN_SCHEMA,
         started: at(address.into()),
     });
     let lease = (node(), any::<bool>()).prop_map(|(node, lost)| Command::Lease {
@@ -106,7 +105,7 @@ fn command() -> impl Strategy<Value = Command> {
         at: at(6),
         service,
         to,
-        seen: None,
+        seen: StateVersion::default(),
         step,
     });
     let actions = [
@@ -197,8 +196,7 @@ proptest! {
 
     #[test]
     fn leave_the_state_whole(commands in prop::collection::vec((command(), prop::option::of(0..20_u8), any::<bool>()), 1..60)) {
-        // The state that all servers of this release have: earlier ones store refusals in words.
-        let mut state = State { commands: 4, ..State::default() };
+        let mut state = State::default();
         // The text and the outcome of each request, by its idempotency key.
         let mut answered: BTreeMap<u8, (String, Applied)> = BTreeMap::new();
         for (index, (mut command, key, right)) in (1..).zip(commands) {
@@ -209,8 +207,9 @@ proptest! {
                 expect.spec = state.history.back().map(|entry| entry.revision);
                 expect.basis = expect.basis.map(|ago| before(state.basis, ago));
             }
-            if let Command::Place { seen, .. } | Command::Rebalance { step: RebalanceStep::Start { seen, .. }, .. } =
-                &mut command
+            if let Command::Place { seen, .. }
+            | Command::Rollout { seen, .. }
+            | Command::Rebalance { step: RebalanceStep::Start { seen, .. }, .. } = &mut command
             {
                 *seen = before(state.version, *seen);
             }

@@ -1,17 +1,9 @@
 //! Nodes whose machines do not answer others: their replicas start elsewhere before the lease has expired.
 
-use icefield_cluster::state::RELAYED;
 use icefield_cluster::view;
-use icefield_spec::Spec;
 
 use crate::declare::{name, singleton, spec, web};
 use crate::world::World;
-
-fn world(spec: &Spec) -> World {
-    let mut world = World::settled(spec);
-    world.state.commands = RELAYED;
-    world
-}
 
 fn cut(world: &mut World, node: &str) {
     world.agents.get_mut(node).unwrap().connected = false;
@@ -22,7 +14,7 @@ fn cut(world: &mut World, node: &str) {
 
 #[test]
 fn replicas_leave_at_once_and_for_good_when_the_lease_expires() {
-    let mut world = world(&web(3, "v1", 3));
+    let mut world = World::settled(&web(3, "v1", 3));
     cut(&mut world, "n1");
     assert_eq!((world.state.placed.on_node("n1").count(), world.placed()), (0, 3));
     assert!(!world.state.nodes["n1"].lost);
@@ -34,7 +26,7 @@ fn replicas_leave_at_once_and_for_good_when_the_lease_expires() {
 
 #[test]
 fn status_and_explanations_know_of_it() {
-    let mut world = world(&web(3, "v1", 3));
+    let mut world = World::settled(&web(3, "v1", 3));
     cut(&mut world, "n1");
     let status = world.status();
     assert!(status.nodes[0].message.as_ref().unwrap().starts_with("unreachable"), "{status:#?}");
@@ -47,7 +39,7 @@ fn status_and_explanations_know_of_it() {
 #[test]
 fn a_node_that_returns_within_its_lease_keeps_its_processes_also_under_a_new_leader() {
     for changes_leader in [false, true] {
-        let mut world = world(&web(3, "v1", 3));
+        let mut world = World::settled(&web(3, "v1", 3));
         let (placement, hash) = (world.state.placed.placement().clone(), world.state.nodes["n1"].hash);
         cut(&mut world, "n1");
         assert_ne!(*world.state.placed.placement(), placement);
@@ -66,7 +58,7 @@ fn a_node_that_returns_within_its_lease_keeps_its_processes_also_under_a_new_lea
 
 #[test]
 fn a_node_that_returns_without_its_processes_leaves_the_replacements_alone() {
-    let mut world = world(&web(3, "v1", 3));
+    let mut world = World::settled(&web(3, "v1", 3));
     cut(&mut world, "n1");
     let placement = world.state.placed.placement().clone();
     let agent = world.agents.get_mut("n1").unwrap();
@@ -79,7 +71,7 @@ fn a_node_that_returns_without_its_processes_leaves_the_replacements_alone() {
 
 #[test]
 fn a_singleton_keeps_its_lease() {
-    let mut world = world(&spec(3, &[("one", singleton("v1", 1))]));
+    let mut world = World::settled(&spec(3, &[("one", singleton("v1", 1))]));
     let holder = world.node_of("one/0").unwrap();
     cut(&mut world, holder.as_str());
     assert_eq!(world.node_of("one/0"), Some(holder.clone()));
@@ -88,7 +80,7 @@ fn a_singleton_keeps_its_lease() {
 
 #[test]
 fn nothing_moves_if_many_are_unreachable_together() {
-    let mut world = world(&web(3, "v1", 3));
+    let mut world = World::settled(&web(3, "v1", 3));
     let placement = world.state.placed.placement().clone();
     for node in ["n1", "n2"] {
         world.agents.get_mut(node).unwrap().connected = false;

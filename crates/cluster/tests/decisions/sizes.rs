@@ -36,7 +36,7 @@ fn want(world: &mut World, service: &str, to: Size) -> Applied {
 /// Returns the sizes of the replicas of "web" in the plans of their nodes, sorted.
 fn sizes(world: &World) -> Vec<Size> {
     let plans = world.state.nodes.keys().filter_map(|node| world.state.node_plan(node));
-    let replicas = plans.flat_map(|generation| generation.plan.replicas).filter(|(id, _)| id.service.as_str() == "web");
+    let replicas = plans.flat_map(|generation| generation.plan.replicas).filter(|(id, _)| id.service.name() == "web");
     let mut sizes: Vec<Size> = replicas.filter_map(|(_, replica)| replica.size).collect();
     sizes.sort();
     sizes
@@ -190,21 +190,21 @@ fn one_replica_in_five_moves_in_a_day_and_one_at_a_time() {
 
 #[test]
 fn growth_ends_at_the_quota() {
-    let mut declared = spec(2, &[("web", Service { namespace: Some(name("shop")), ..auto(service("v1", 2)) })]);
+    let mut declared = spec(2, &[("shop/web", Service { namespace: Some(name("shop")), ..auto(service("v1", 2)) })]);
     declared.namespaces.insert(name("shop"), Quota { memory: Some(Bytes::new(200 << 20)), ..Quota::default() });
     let mut world = World::settled(&declared);
-    want(&mut world, "web", size(500, 128));
+    want(&mut world, "shop/web", size(500, 128));
     world.run(3_000);
     assert_eq!(sizes(&world), [size(500, 64), size(500, 128)]);
 }
 
 #[test]
 fn after_a_kill_a_replica_gets_the_memory_that_is_left_even_if_it_wants_more() {
-    let mut declared = spec(2, &[("web", Service { namespace: Some(name("shop")), ..auto(service("v1", 2)) })]);
+    let mut declared = spec(2, &[("shop/web", Service { namespace: Some(name("shop")), ..auto(service("v1", 2)) })]);
     declared.namespaces.insert(name("shop"), Quota { memory: Some(Bytes::new(220 << 20)), ..Quota::default() });
     let mut world = World::settled(&declared);
-    let own = world.node_of("web/0").unwrap();
-    world.agents.get_mut(&own).unwrap().killed = vec![("web/0".parse().unwrap(), size(0, 64).memory)];
+    let own = world.node_of("shop/web/0").unwrap();
+    world.agents.get_mut(&own).unwrap().killed = vec![("shop/web/0".parse().unwrap(), size(0, 64).memory)];
     world.run(3_000);
     assert_eq!(sizes(&world), [size(500, 92), size(500, 128)]);
 }

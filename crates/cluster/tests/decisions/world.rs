@@ -45,8 +45,7 @@ impl World {
     pub(crate) fn new(nodes: u32) -> Self {
         let now = 1_000_000;
         Self {
-            // As in a cluster whose servers all have this release.
-            state: State { commands: 4, ..State::default() },
+            state: State::default(),
             seen: Observations::new(Timestamp::from_millis(now)),
             agents: (1..=nodes).map(|number| (name(&format!("n{number}")), Agent::new())).collect(),
             now,

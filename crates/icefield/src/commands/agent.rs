@@ -161,6 +161,9 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     if arguments.cluster.server.is_empty() {
         return Err(CommandError::new("no server is named").hint("--server URL names one; may be given several times"));
     }
+    // Joining writes to the directory before the agent starts.
+    icefield_agent::check_format(&arguments.data)
+        .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
     let runtime = connect::runtime()?;
     let security = runtime.block_on(security(&arguments))?;
     let listen = match (arguments.listen, &security) {

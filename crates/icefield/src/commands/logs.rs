@@ -141,7 +141,6 @@ struct LogsReader<'a> {
 
 struct OpenedLog {
     place: Place,
-    has_times: bool,
     /// True until the log has ended or broken off.
     is_open: bool,
     /// The time of the last line that was shown.
@@ -231,7 +230,7 @@ impl LogsReader<'_> {
         if self.arguments.since.is_none() && places.as_ref().is_ok_and(|places| !places.is_empty()) {
             return places;
         }
-        // Servers of earlier versions know of none.
+        // The logs of running replicas are still worth showing if this request fails.
         let ended = self.client.ended_logs(&self.service).await.map_or_else(|_| Vec::new(), |ended| ended.logs);
         let wanted = ended.into_iter().filter(|log| self.index.is_none_or(|index| index == log.index));
         let ended: Vec<Place> =
@@ -277,8 +276,7 @@ impl LogsReader<'_> {
         let mut logs = Vec::new();
         for place in places {
             let mut earlier = self.opened.iter().filter(|opened| opened.place == place);
-            // Without times, the lines that were shown already cannot be left out.
-            if earlier.any(|opened| opened.is_open || !opened.has_times) {
+            if earlier.any(|opened| opened.is_open) {
                 continue;
             }
             let last = self.opened.iter().filter(|opened| opened.place == place).filter_map(|opened| opened.last).max();
@@ -300,21 +298,17 @@ impl LogsReader<'_> {
     fn add(&mut self, place: &Place, log: LogStream) -> Lines<LogEnd> {
         let number = self.opened.len();
         self.has_several |= self.opened.iter().any(|opened| opened.place != *place);
-        self.opened.push(OpenedLog { place: place.clone(), has_times: log.has_times(), is_open: true, last: None });
-        // Agents of earlier versions send all lines.
-        let grep = self.arguments.grep.clone().filter(|_| !log.has_times());
-        let next = move |state: Option<(LogStream, Option<Regex>)>| async move {
-            let (mut log, grep) = state?;
+        self.opened.push(OpenedLog { place: place.clone(), is_open: true, last: None });
+        let next = move |log: Option<LogStream>| async move {
+            let mut log = log?;
             let received = match log.next().await {
                 Ok(Some(received)) => received,
                 end => return Some((Err((number, end.err().map(Into::into))), None)),
             };
-            let lines =
-                received.lines.into_iter().filter(|line| grep.as_ref().is_none_or(|grep| grep.is_match(&line.text)));
-            let lines = lines.map(|line| SourceLine { source: number, line }).collect();
-            Some((Ok(SourceLines { lines, paused: received.paused }), Some((log, grep))))
+            let lines = received.lines.into_iter().map(|line| SourceLine { source: number, line }).collect();
+            Some((Ok(SourceLines { lines, paused: received.paused }), Some(log)))
         };
-        stream::unfold(Some((log, grep)), next).boxed()
+        stream::unfold(Some(log), next).boxed()
     }
 
     async fn on_end(&mut self, (number, error): LogEnd) -> Result<(), CommandError> {

@@ -40,6 +40,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
     let RecoverArgs { data, listen, yes } = arguments;
     let failed =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot recover {}", data.display()), error);
+    icefield_raft::check_format(data).map_err(|error| failed(&error))?;
     let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(data.clone()).map_err(|error| failed(&error))?);
     if !yes {
         let known = icefield_raft::read_folder(&disk).map_err(|error| failed(&error))?;

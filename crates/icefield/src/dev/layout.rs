@@ -76,7 +76,6 @@ pub(crate) struct RunningNode {
     /// Its process id; `None` while it is being restarted, or after `kill-node`.
     pub(crate) pid: Option<u32>,
     /// The address where it answers DNS.
-    #[serde(default)]
     pub(crate) dns: Option<SocketAddr>,
 }
 
@@ -86,8 +85,7 @@ impl Running {
         self.servers.iter().map(|server| server.api.clone()).collect()
     }
 
-    /// Returns the token that the cluster accepts; `None` if there is none, as with a cluster that an earlier version of this
-    /// program runs.
+    /// Returns the token that the cluster accepts; `None` if it cannot be read.
     pub(crate) fn token(&self) -> Option<LocalToken> {
         let text = read_own(&Layout::new(self.data.clone()).token()).ok()?;
         std::str::from_utf8(&text).ok()?.parse().ok()
@@ -149,12 +147,29 @@ impl Layout {
         entries.map(|entry| entry.path()).collect()
     }
 
+    /// Checks, without writing anything, that this program can use the directories of all servers and nodes.
+    fn check_formats(&self) -> Result<(), CommandError> {
+        let refused = |error: &dyn std::error::Error| {
+            let data = self.root.display();
+            CommandError::caused_by(format!("cannot use the dev cluster in {data}"), error)
+                .hint(format!("to start over, move all of {data} away, or name another directory with --data"))
+        };
+        for server in fs::read_dir(self.root.join("servers")).into_iter().flatten().flatten() {
+            icefield_raft::check_format(&server.path()).map_err(|error| refused(&error))?;
+        }
+        for node in self.nodes() {
+            icefield_agent::check_format(&node).map_err(|error| refused(&error))?;
+        }
+        Ok(())
+    }
+
     /// Creates the data folder `path` if it does not exist. Only this user can list it. If that is root, replicas may run as
     /// other users, who must be able to pass through it to their own folders.
     ///
     /// # Errors
-    /// The folder cannot be created, or belongs to another user.
+    /// The folder cannot be created, belongs to another user, or holds data in another format.
     pub(crate) fn prepare(path: &Path) -> Result<Self, CommandError> {
+        Self::new(path.into()).check_formats()?;
         if geteuid().is_root() {
             // If this fails, the next step says why.
             let _ = DirBuilder::new().recursive(true).mode(0o711).create(path);

@@ -22,7 +22,6 @@ pub(crate) struct Slots {
     /// The slot of each node, by name. It determines the node's address and ports.
     nodes: BTreeMap<String, u16>,
     /// The port that all nodes answer DNS on, each at its own address.
-    #[serde(default)]
     dns: Option<u16>,
 }
 

@@ -81,12 +81,6 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Begins the next file, to which the next write goes.
-    pub(super) fn begin_file(&self) -> Result<(), LogError> {
-        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
-        tail.begin(0, &*self.disk, &self.contents)
-    }
-
     /// Records the number of the newest write beside the log. A write may be acknowledged before this, because the
     /// number only serves to notice damage.
     pub(super) fn mark(&self) -> io::Result<()> {

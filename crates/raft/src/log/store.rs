@@ -80,11 +80,6 @@ impl LogStore {
         drop(alone(disk).await);
     }
 
-    /// Begins the next file, so that the current one can be removed as soon as its entries are purged.
-    pub(crate) async fn begin_file(&self) -> Result<(), String> {
-        self.on_disk(LogFiles::begin_file).await.map_err(|error| error.to_string())
-    }
-
     /// Returns the value that tells up to which entry the log is on the disk.
     pub(crate) fn flushed(&self) -> Arc<Flushed> {
         self.shared.writer.flushed()

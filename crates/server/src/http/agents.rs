@@ -2,8 +2,8 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::Method;
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream::unfold;
@@ -42,7 +42,6 @@ impl AgentClient {
         let Some(record) = state.nodes.get(node) else {
             return Err(Failure::not_found(format!("there is no node {node}, or its agent has not been seen yet")));
         };
-        // Earlier versions did not check the URL when an agent registered it.
         let url = record.api.parse::<AgentUrl>().ok().filter(|url| url.is_secure() == app.keyring.is_some());
         let url = url.ok_or_else(|| {
             let message = format!(
@@ -114,10 +113,7 @@ impl AgentClient {
         body: reqwest::Body,
         patience: Duration,
     ) -> Result<Response, Failure> {
-        let answer = match self.send(Method::POST, path, body, patience).await {
-            Err(failure) if failure.code() == ErrorCode::NotFound => return Err(self.outdated()),
-            answer => answer?,
-        };
+        let answer = self.send(Method::POST, path, body, patience).await?;
         let kind = [(CONTENT_TYPE, "application/octet-stream"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
         let mut response = (kind, Body::from_stream(answer.bytes_stream())).into_response();
         response.extensions_mut().insert(Streaming);
@@ -150,20 +146,10 @@ impl AgentClient {
         }
     }
 
-    /// Returns the failure of a request that only later versions of the agent understand.
-    fn outdated(&self) -> Failure {
-        let node = &self.node;
-        let message = format!("the agent of node {node} is of an earlier version, which cannot do this; upgrade it");
-        Failure::new(ErrorCode::Conflict, message)
-    }
-
     /// Converts the agent's error answer into this server's own.
     async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> Failure {
         let status = answer.status();
         let node = &self.node;
-        if status == StatusCode::METHOD_NOT_ALLOWED {
-            return self.outdated();
-        }
         let body = read(answer, MAX_ERROR, patience).await;
         match body.and_then(|body| serde_json::from_slice::<ErrorBody>(&body).ok()) {
             Some(ErrorBody { code, message, .. }) => {
@@ -178,28 +164,4 @@ impl AgentClient {
 /// Reads an answer up to `most` bytes. Returns `None` if it takes longer than `patience`, or breaks off.
 async fn read(answer: reqwest::Response, most: usize, patience: Duration) -> Option<Bytes> {
     tokio::time::timeout(patience, read_body(answer, most)).await.ok()?.ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::{Json, Router};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn an_agent_of_an_earlier_version_is_to_be_upgraded() {
-        let unknown =
-            async || (StatusCode::NOT_FOUND, Json(ErrorBody::new(ErrorCode::NotFound, "an agent serves /healthz")));
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-        let serving = tokio::spawn(async move { axum::serve(listener, Router::new().fallback(unknown)).await });
-        let http = icefield_client::Http::new(icefield_client::HttpOptions::default(), None).client();
-        let agent = AgentClient { node: Name::new("n1").unwrap(), url, http };
-        let refused =
-            agent.session("/v1/replicas/web/0/session", "".into(), Duration::from_secs(20)).await.unwrap_err();
-        assert_eq!(refused.code(), ErrorCode::Conflict);
-        let message = "the agent of node n1 is of an earlier version, which cannot do this; upgrade it";
-        assert!(format!("{refused:?}").contains(message), "{refused:?}");
-        serving.abort();
-    }
 }

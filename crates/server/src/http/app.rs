@@ -123,17 +123,6 @@ impl App {
         Ok(self.group.current_state().await?)
     }
 
-    /// Returns true if every server knows the commands of this version. A silent server counts only if the state has recorded that.
-    pub(crate) async fn all_know(&self, commands: u32) -> bool {
-        self.group.state().await.commands >= commands
-            || self
-                .group
-                .ask_all()
-                .await
-                .iter()
-                .all(|(_, server)| server.as_ref().is_some_and(|server| server.commands >= commands))
-    }
-
     /// Returns an HTTP client for the agent of a node. It accepts no other machine at the agent's address.
     pub(crate) fn agent(&self, node: &Name) -> reqwest::Client {
         let options = HttpOptions::default();

@@ -11,7 +11,6 @@ use icefield_spec::Name;
 use super::app::{App, name};
 use super::failure::Failure;
 use super::reading::{Answer, Read};
-use super::rollouts::check_known;
 use super::write::JsonWrite;
 
 /// Returns the last rollouts of a base, newest first.
@@ -34,7 +33,6 @@ pub(crate) async fn steer(
 ) -> Result<Json<BaseRolloutAnswer>, Failure> {
     let base = name(&base)?;
     let action = body.parse().await?;
-    check_known(&app, action).await?;
     let prepare = async |state: Arc<icefield_cluster::State>| match state.bases.contains_key(&base) {
         true => {
             let step = BaseStep::Steer { action };

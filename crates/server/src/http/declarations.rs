@@ -7,12 +7,11 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{ApplyRequest, Declaration, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
 use icefield_cluster::State as Agreed;
-use icefield_cluster::state::{Author, GitRefusal, Refusal, SIDE_BY_SIDE};
+use icefield_cluster::state::{Author, GitRefusal, Refusal};
 use icefield_spec::{DeclarationName, Name, Spec};
 
 use super::app::App;
 use super::failure::Failure;
-use super::names::adapt_names;
 use super::reading::{Answer, Read};
 use super::specs::checked;
 
@@ -31,18 +30,8 @@ pub(crate) async fn releases(
     Ok(read.answer(Releases { schema: SCHEMA, releases }))
 }
 
-/// Refuses a request that a server of an earlier version could not read from the log.
-pub(super) async fn check_side_by_side(app: &App) -> Result<(), Failure> {
-    if app.all_know(SIDE_BY_SIDE).await {
-        return Ok(());
-    }
-    let message = "a server is silent, or runs an earlier version that knows neither pushes nor declarations of teams; see \
-                   `icefield member list`";
-    Err(Failure::new(ErrorCode::Conflict, message))
-}
-
 /// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.
-pub(super) async fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failure> {
+pub(super) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failure> {
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
     spec.with_namespaces().map_err(|same| Failure::new(ErrorCode::InvalidSpec, same.to_string()))?;
@@ -53,19 +42,10 @@ pub(super) async fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(),
         // A client may send the spec in force back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
         request.spec = checked(app, spec.into_part(None))?;
-        return adapt_names(app, &mut request.spec).await;
+        return Ok(());
     };
-    check_side_by_side(app).await?;
     check_team_part(declaration, &spec)?;
-    request.spec = spec.clone();
-    // This waits until a new cluster has names with namespaces.
-    adapt_names(app, &mut spec).await?;
-    if spec != request.spec {
-        return Err(Failure::new(
-            ErrorCode::Conflict,
-            "an agent runs an earlier version without namespaces; upgrade it first",
-        ));
-    }
+    request.spec = spec;
     Ok(())
 }
 

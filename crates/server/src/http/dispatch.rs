@@ -8,7 +8,6 @@ use axum::http::{HeaderName, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use icefield_api::{IdempotencyKey, Operation, RequestKind, Stale};
-use icefield_cluster::state::RELAYED;
 use icefield_raft::{Leader, Member};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -50,7 +49,7 @@ pub(super) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
         // The futures are boxed because thousands of requests wait here, and each would otherwise reserve memory for
         // both.
         Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(own_answer(app, route, parts, body)).await),
-        Ok(()) if operation.is_relayed && app.group.state().await.commands >= RELAYED => {
+        Ok(()) if operation.is_relayed => {
             match handle(app, route, Request::from_parts(parts.clone(), Body::from(body.clone()))).await {
                 // Only the leader can refuse a sender, because this server's state may be out of date.
                 response if is_retryable(response.headers()) => {

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::stream::MapErr;
 use icefield_api::ErrorCode;
-use icefield_cluster::state::RELAYED;
 use icefield_raft::Leader;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
@@ -58,11 +57,9 @@ async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, reque
 
 /// Returns this server's answer, unless that would need the leader's. Only the leader can refuse a sender, for example.
 async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
-    if app.group.state().await.commands >= RELAYED {
-        let answer = guard(app, route, request).await;
-        if !is_retryable(answer.headers()) {
-            return Ok(answer);
-        }
+    let answer = guard(app, route, request).await;
+    if !is_retryable(answer.headers()) {
+        return Ok(answer);
     }
     Err(Failure::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
 }

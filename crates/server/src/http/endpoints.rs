@@ -5,7 +5,6 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{EndpointChanges, EndpointMark, EndpointWatch, ErrorCode, ServiceEndpoints};
-use icefield_cluster::state::RELAYED;
 use icefield_cluster::{EndpointCatalog, PreparedNews, view};
 use icefield_raft::Leader;
 use serde::Deserialize;
@@ -60,9 +59,6 @@ pub(crate) async fn watch(
     body: JsonBody<EndpointWatch>,
 ) -> Result<Json<PreparedNews>, Failure> {
     let watch = body.parse_in_turn(&app.compute_limit).await?;
-    if app.group.state().await.commands < RELAYED {
-        return Err(Failure::not_found("not all servers can do this yet; /v1/endpoints has the same"));
-    }
     app.relay.endpoints.watch(&app, watch).await.map(Json)
 }
 

@@ -5,7 +5,7 @@ use axum::extract::State;
 use icefield_api::{EnrolAnswer, EnrolRequest, ErrorCode, RenewAnswer, RenewRequest, SCHEMA};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::access::Credentials;
-use icefield_cluster::state::{Author, JoinRecord, POOLED, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep};
+use icefield_cluster::state::{Author, JoinRecord, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep};
 use icefield_cluster::{Applied, Command};
 use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
 use icefield_spec::{MachineFacts, Revision, Timestamp};
@@ -46,8 +46,6 @@ pub(crate) async fn enrol(
         };
         record.allows(&identity).map_err(Refusal::from)?;
         let chain = issue(&app, &state, &request, &identity, (now, state.trust.first_start(&identity)))?;
-        // Servers of earlier versions would drop the facts, and so have another state.
-        let facts = if facts.is_some() && app.all_know(POOLED).await { facts } else { None };
         let step = TrustStep::Enrol { token: token.id(), request: hash, chain: chain.clone(), facts };
         let author =
             Author { who: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };
@@ -87,7 +85,7 @@ fn first_certificate(
         return Err(Refusal::from(TrustRefusal::NotEnrolled(identity)).into());
     };
     let chain = issue(app, state, request, &identity, (Timestamp::EPOCH, enrolment.starts))?;
-    match enrolment.recognises(Some(chain.key())) {
+    match enrolment.recognises(chain.key()) {
         true => Ok(chain),
         false => Err(Refusal::from(TrustRefusal::Replaced(identity)).into()),
     }
@@ -107,7 +105,7 @@ pub(crate) async fn renew(
     let state = app.state().await?;
     let first = state.trust.enrolled.get(&identity).map_or(Timestamp::EPOCH, |enrolment| enrolment.starts);
     let chain = request.map(|request| issue(&app, &state, &request, &identity, (now, first))).transpose()?;
-    let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: Some(chain.key()) });
+    let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: chain.key() });
     if renewal.is_some() || !state.trust.knows(&identity, authority, has) {
         if !app.renewal_limits.lock().unwrap_or_else(PoisonError::into_inner).take(&identity, now) {
             return Err(Failure::new(ErrorCode::Overloaded, format!("{identity} tells of its certificate too often")));

@@ -32,11 +32,6 @@ impl Failure {
         self.body
     }
 
-    /// Returns the failure's code.
-    pub(crate) fn code(&self) -> ErrorCode {
-        self.body.code
-    }
-
     /// Refuses a request that is itself wrong.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Invalid, message)

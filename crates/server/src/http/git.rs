@@ -17,7 +17,7 @@ use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName};
 
 use super::app::{App, name, settle};
 use super::body::JsonBody;
-use super::declarations::{check_side_by_side, check_variables};
+use super::declarations::check_variables;
 use super::failure::Failure;
 use super::secrets::{failure, key_to_seal_with};
 use super::sender::Sender;
@@ -88,7 +88,6 @@ pub(crate) async fn change(
         return Err(Failure::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
     }
     let name = own_repository(&name, &sender)?;
-    check_side_by_side(&app).await?;
     let change: RepositoryChange = body.parse().await?;
     let is_move = matches!(change.step, RepositoryStep::Move { .. });
     let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.who, change };
@@ -135,7 +134,6 @@ pub(crate) async fn set_follow(
     JsonWrite(write, body): JsonWrite<FollowRequest>,
 ) -> Result<Json<Follows>, Failure> {
     let request: FollowRequest = body.parse().await?;
-    check_side_by_side(&app).await?;
     request.follow.as_ref().map_or(Ok(()), check_follow)?;
     let user = match &sender.caller {
         Caller::User { name, .. } => Some(name.clone()),

@@ -207,9 +207,9 @@ fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> bool {
 pub(crate) async fn may_be_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
     match &peer(extensions).presented {
         Credentials::Plain => app.keyring.is_none(),
-        Credentials::Certificate { identity: Identity::Server(name), starts, key: key @ Some(_), authority } => {
+        Credentials::Certificate { identity: Identity::Server(name), starts, key, authority } => {
             app.keyring.as_ref().is_some_and(|keyring| keyring.trusts(*authority))
-                && app.peer_reports.may_speak(&app.group, name, *starts, *key).await
+                && app.peer_reports.may_speak(&app.group, name, *starts, Some(*key)).await
         }
         Credentials::Certificate { .. } | Credentials::Nothing => false,
     }

@@ -79,7 +79,6 @@ mod token_end;
 mod transport;
 mod trust;
 mod usage;
-mod versions;
 mod volume_moves;
 mod volumes;
 mod watch;

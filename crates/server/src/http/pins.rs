@@ -8,9 +8,9 @@ use super::app::App;
 use super::sender::Sender;
 
 /// Records the key of a machine that has just been let in, if the state does not have the key yet. That happens once
-/// for a machine that joined before keys were recorded, or before the cluster was restored.
+/// for a machine that joined before the cluster was restored.
 pub(crate) fn record_key(app: &Arc<App>, state: &State, sender: &Sender) {
-    let Credentials::Certificate { identity, key: Some(key), .. } = &sender.presented else { return };
+    let Credentials::Certificate { identity, key, .. } = &sender.presented else { return };
     // Machines that were replaced can still call the operations that are open to everyone. Their keys must not be
     // recorded.
     if !matches!(sender.caller, Caller::Node(_) | Caller::Server(_)) || !state.trust.lacks_key(identity) {

@@ -9,7 +9,7 @@ use icefield_api::{
 };
 use icefield_cluster::Command;
 use icefield_cluster::reconcile::{LayoutError, Search, check, export_problem, propose, propose_layout};
-use icefield_cluster::state::{RESERVATIONS, Rebalance, RebalanceStep};
+use icefield_cluster::state::{Rebalance, RebalanceStep};
 use icefield_ising::Bifurcation;
 use icefield_placement::{Annealing, Solver};
 use icefield_spec::{Millis, SolverChoice, Spec};
@@ -136,11 +136,6 @@ pub(crate) async fn start_command(
         let message =
             format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
         return Err(Failure::invalid(message));
-    }
-    if !reservations.is_empty() && !app.all_know(RESERVATIONS).await {
-        return Err(conflict(
-            "a server is silent, or runs an earlier version, which knows no reservations; upgrade it first",
-        ));
     }
     let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;
     Ok(Command::Rebalance { at, step: RebalanceStep::Start { seen, changes, reservations } })

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ErrorCode, RolloutAction, RolloutAnswer, RolloutHistory, SCHEMA};
+use icefield_api::{RolloutAction, RolloutAnswer, RolloutHistory, SCHEMA};
 use icefield_cluster::{Command, view};
 use icefield_spec::ServiceName;
 
@@ -27,28 +27,6 @@ pub(crate) async fn history(
     Ok(read.answer(RolloutHistory { stale: read.stale, ..history }))
 }
 
-/// Refuses an action that a server of an earlier version does not know.
-pub(super) async fn check_known(app: &App, action: RolloutAction) -> Result<(), Failure> {
-    let what = match action {
-        RolloutAction::Retry => "try a rollout again",
-        RolloutAction::Restart | RolloutAction::RestartReplica(_) => "restart replicas",
-        _ => return Ok(()),
-    };
-    check_upgraded(app, what).await
-}
-
-/// Refuses a command that a server of an earlier version could not read from the log.
-pub(super) async fn check_upgraded(app: &App, what: &str) -> Result<(), Failure> {
-    match app.group.any_is_older().await {
-        true => {
-            let message =
-                format!("a server still runs an earlier version, which cannot {what}; upgrade all of them first");
-            Err(Failure::new(ErrorCode::Conflict, message))
-        }
-        false => Ok(()),
-    }
-}
-
 /// Pauses, resumes, confirms, undoes or retries a rollout.
 pub(crate) async fn steer(
     State(app): State<Arc<App>>,
@@ -58,7 +36,6 @@ pub(crate) async fn steer(
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let service = named(&*app.state().await?, &service, &namespaces)?;
     let action = body.parse().await?;
-    check_known(&app, action).await?;
     let prepare = async |state: Arc<icefield_cluster::State>| match state.services.contains_key(&service) {
         true => Ok(Command::Steer { at: app.clock.now(), service: service.clone(), action }),
         false => Err(absent(&service)),

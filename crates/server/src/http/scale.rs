@@ -8,8 +8,8 @@ use icefield_cluster::{Command, view};
 
 use super::app::App;
 use super::failure::Failure;
-use super::names::{adapt_names, named};
-use super::rollouts::{absent, check_upgraded};
+use super::names::named;
+use super::rollouts::absent;
 use super::specs::{checked, unplaced};
 use super::write::JsonWrite;
 
@@ -21,15 +21,13 @@ pub(crate) async fn scale(
     JsonWrite(write, body): JsonWrite<ScaleRequest>,
 ) -> Result<Json<ScaleAnswer>, Failure> {
     let ScaleRequest { replicas, allow_unplaced } = body.parse().await?;
-    check_upgraded(&app, "scale services").await?;
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let service = named(&*app.state().await?, &service, &namespaces)?;
     let prepare = async |state: Arc<icefield_cluster::State>| {
         if !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(&service)) {
             return Err(absent(&service));
         }
-        let mut next = checked(&app, state.scaled_spec(&service, replicas)?)?;
-        adapt_names(&app, &mut next).await?;
+        let next = checked(&app, state.scaled_spec(&service, replicas)?)?;
         check_overreach(&state, &next, &namespaces)?;
         let mut plan = view::plan_report(&state, &next.resolve());
         plan.unplaced.retain(|replica| replica.service == service);

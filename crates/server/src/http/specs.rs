@@ -9,9 +9,8 @@ use icefield_api::{
     UnplacedReplica,
 };
 use icefield_cluster::access::check_overreach;
-use icefield_cluster::state::{AUTOSCALED, DECLARED_TRAFFIC, ExpectedState, GATEWAYS, MOVABLE, Outdated, Refusal, ago};
+use icefield_cluster::state::{ExpectedState, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_plan::{LOG_SINKS_SCHEMA, MOVES_SCHEMA, PLAN_SCHEMA, SETTINGS_SCHEMA};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
 use super::app::{App, outdated, settle};
@@ -22,7 +21,7 @@ use super::failure::Failure;
 use super::headers::TRACE;
 use super::packages::{check_stored, unsent};
 use super::reading::{Answer, Encoded, Read};
-use super::secrets::resolved;
+use super::secrets::{check_telemetry, resolved};
 use super::sender::Sender;
 use super::write::JsonWrite;
 
@@ -64,7 +63,7 @@ pub(crate) async fn plan(
     body: JsonBody<ApplyRequest>,
 ) -> Result<Json<PlanReport>, Failure> {
     let mut request = body.parse().await?;
-    prepare(&app, &mut request).await?;
+    prepare(&app, &mut request)?;
     let state = app.state().await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
     let spec = whole_spec(&app, &state, &request, Some(&sender.author))?;
@@ -88,10 +87,10 @@ pub(crate) async fn apply(
     const TURNS: usize = 10;
     let (began, parent) = (app.clock.now(), headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok()));
     let mut request = body.parse().await?;
-    prepare(&app, &mut request).await?;
-    check_readable(&app, &request.spec).await?;
-    check_stored(&app, &request.spec).await?;
+    prepare(&app, &mut request)?;
     let state = app.state().await?;
+    check_telemetry(&state, &request.spec)?;
+    check_stored(&app, &request.spec).await?;
     let write = write.reaching(&state, namespace(&request).as_ref());
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
@@ -113,7 +112,7 @@ pub(crate) async fn apply(
                 if state.spec.as_deref() != Some(&*spec) {
                     check_priorities(&state, &spec)?;
                     check_overreach(&state, &spec, &namespaces)?;
-                    check_volumes(&state, &spec)?;
+                    check_data(&state, &spec)?;
                     check_plan(&state, expect.as_ref(), &plan, app.clock.now())?;
                 }
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
@@ -162,93 +161,6 @@ fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
     }
 }
 
-/// Refuses a spec that a server of an earlier version could not read from the log, or an agent from its plan.
-async fn check_readable(app: &App, spec: &Spec) -> Result<(), Failure> {
-    /// The version of the commands in which units can have the settings of [`icefield_spec::Unit::needs_newest_release`].
-    const SETTINGS: u32 = 6;
-    /// The version of the commands in which specs can have log sinks.
-    const LOG_SINKS: u32 = 7;
-    /// The version of the commands in which containers and virtual machines have the settings that agents run them with.
-    const SANDBOXES: u32 = 8;
-    let units = spec.services.iter().map(|(name, service)| (name, &service.unit));
-    let mut units = units.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
-    // Any agent will do: an earlier one has no driver for them, so they are never in its plan.
-    let sandbox =
-        units.clone().find(|(_, unit)| unit.run.is_sandboxed()).map(|(name, _)| (name, SANDBOXES, PLAN_SCHEMA));
-    let newest = units.find(|(_, unit)| unit.needs_newest_release()).map(|(name, _)| (name, SETTINGS, SETTINGS_SCHEMA));
-    let sink = spec.log_sinks.keys().next().map(|name| (name, LOG_SINKS, LOG_SINKS_SCHEMA));
-    for (name, commands, plans) in newest.into_iter().chain(sink).chain(sandbox) {
-        let state = app.group.state().await;
-        let older = if state.commands < commands && app.group.any_is_before(commands).await {
-            Some("a server".to_owned())
-        } else {
-            state.node_before(plans).map(|node| format!("the agent of {node}"))
-        };
-        if let Some(older) = older {
-            let message = format!(
-                "{older} still runs an earlier version, which cannot read all settings of {name}; upgrade it first"
-            );
-            return Err(Failure::new(ErrorCode::Conflict, message));
-        }
-    }
-    if let Some((name, _)) = spec.services.iter().find(|(_, service)| service.named_volume.is_some()) {
-        let state = app.group.state().await;
-        let older = if state.commands < MOVABLE && app.group.any_is_before(MOVABLE).await {
-            Some("a server".to_owned())
-        } else {
-            state.node_before(MOVES_SCHEMA).map(|node| format!("the agent of {node}"))
-        };
-        if let Some(older) = older {
-            let message = format!(
-                "{older} still runs an earlier version, which knows no name of the data of {name}; upgrade it first"
-            );
-            return Err(Failure::new(ErrorCode::Conflict, message));
-        }
-    }
-    if let Some((name, _)) = spec.bases.iter().find(|(_, base)| base.root.is_some())
-        && !app.all_know(icefield_cluster::state::POOLED).await
-    {
-        let message =
-            format!("a server is silent, or runs an earlier version that cannot read the root of base {name}");
-        return Err(Failure::new(ErrorCode::Conflict, message));
-    }
-    let is_new = |service: &icefield_spec::Service| {
-        service.unit.run.is_proxy() || !service.allow.is_empty() || service.update.traffic.is_some()
-    };
-    let needed = |service: &icefield_spec::Service| match service.autoscale {
-        _ if !service.rules.talks_to.is_empty() => Some(DECLARED_TRAFFIC),
-        Some(_) => Some(AUTOSCALED),
-        None => is_new(service).then_some(GATEWAYS),
-    };
-    if let Some((commands, name)) =
-        spec.services.iter().filter_map(|(name, service)| Some((needed(service)?, name))).max()
-        && !app.all_know(commands).await
-    {
-        let message = format!("a server is silent, or runs an earlier version that cannot read the service {name}");
-        return Err(Failure::new(ErrorCode::Conflict, message));
-    }
-    super::versions::check_adaptive(app, spec).await?;
-    super::versions::check_clocks(app, spec).await?;
-    super::versions::check_gangs(app, spec).await?;
-    let is_measured = |service: &icefield_spec::Service| service.metrics.is_some() || !service.objectives.is_empty();
-    if spec.push.is_some() || spec.telemetry.is_some() || spec.services.values().any(is_measured) {
-        super::declarations::check_side_by_side(app).await?;
-    }
-    super::secrets::check_telemetry(&*app.group.state().await, spec)?;
-    /// The version of the commands in which specs can have leases.
-    const LEASES: u32 = 3;
-    if spec.lease.is_none() || app.group.state().await.commands >= LEASES {
-        return Ok(());
-    }
-    // A new cluster may not have found out yet that all its servers have this version.
-    if app.group.any_is_older().await {
-        let message =
-            "a server still runs an earlier version, which knows no lease in a spec; upgrade all of them first";
-        return Err(Failure::new(ErrorCode::Conflict, message));
-    }
-    Ok(())
-}
-
 /// Refuses priorities above the maximum of their namespaces, unless they are in force already.
 fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
@@ -259,39 +171,16 @@ fn check_data(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failur
     state.check_named_volumes(spec).map_err(|problem| Failure::new(ErrorCode::Conflict, problem.to_string()))
 }
 
-/// Refuses to move a service to another namespace while it has volumes in the previous one.
-fn check_volumes(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
-    check_data(state, spec)?;
-    if let Some((name, owner)) = state.taken_folder(spec) {
-        let message = format!("{name} would find the data of {owner} on its nodes; give it another name");
-        return Err(Failure::new(ErrorCode::Conflict, message));
-    }
-    let Some((name, namespace)) = state.foreign_volumes(spec).next() else { return Ok(()) };
-    let message = format!(
-        "{name} has volumes of the namespace {namespace}, which stay there; leave it in {namespace}, or apply a file without \
-         {name} first and declare it anew when it is gone"
-    );
-    Err(Failure::new(ErrorCode::Conflict, message))
-}
-
-/// Returns the spec and the placement that must still be current when the command is applied, if the checks above
-/// depend on them.
+/// Returns the spec that must still be current when the command is applied, if the checks above depend on it.
 fn expected_state(
     state: &icefield_cluster::State,
     spec: &Spec,
     namespaces: &BTreeSet<Name>,
     is_shared: bool,
 ) -> Option<ExpectedState> {
-    let moves = state.spec.as_deref().is_some_and(|before| {
-        let mut services = spec.services.iter();
-        services
-            .any(|(name, after)| before.services.get(name).is_some_and(|before| before.namespace != after.namespace))
-    });
-    let depends = moves || is_shared || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
+    let depends = is_shared || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
     let in_force = state.history.back().map(|entry| entry.revision);
-    // If a service changes its namespace, the placement matters too: until then, a replica may get volumes in the old
-    // namespace.
-    depends.then(|| ExpectedState { spec: in_force, basis: moves.then_some(state.basis) })
+    depends.then_some(ExpectedState { spec: in_force, basis: None })
 }
 
 /// Refuses a plan that would be different now, and says what has happened since it was made.

@@ -10,14 +10,13 @@ use icefield_api::{
 };
 use icefield_cluster::Command;
 use icefield_cluster::State as Agreed;
-use icefield_cluster::state::{JoinRecord, POOLED, PoolGrant, Refusal, Secret, TrustRefusal, TrustStep, UserRecord};
+use icefield_cluster::state::{JoinRecord, PoolGrant, Refusal, Secret, TrustRefusal, TrustStep, UserRecord};
 use icefield_pki::{Authority, TokenId};
 use icefield_spec::Millis;
 use icefield_vault::AuthorityRecord;
 use serde::Deserialize;
 
 use super::app::{App, name};
-use super::declarations::check_side_by_side;
 use super::enrol::no_trust;
 use super::failure::Failure;
 use super::secrets::{failure, key_to_seal_with};
@@ -61,11 +60,6 @@ pub(crate) async fn rotate(
             let cluster = cluster.map_or_else(|| name("cluster"), Ok)?;
             let authority = Authority::create(&cluster, now);
             let authority = authority.map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))?;
-            if !state.trust.is_empty() && !state.trust.is_sealed() {
-                let message = "the present authority's private key is not sealed yet: that waits until every server answers and runs \
-                               this version (`icefield member list`)";
-                return Err(Failure::new(ErrorCode::Conflict, message));
-            }
             let authority = key_to_seal_with(&app).await?.seal_authority(&authority).map_err(failure)?;
             TrustStep::Rotate { authority: authority.into(), until: now + spread }
         }
@@ -91,10 +85,6 @@ pub(crate) async fn create_join_token(
         }
         if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
             return Err(Refusal::from(TrustRefusal::NoPool(pool.name.clone())).into());
-        }
-        if !app.all_know(POOLED).await {
-            let message = "a server is silent, or runs an earlier version that knows no tokens for pools; see `icefield member list`";
-            return Err(Failure::new(ErrorCode::Conflict, message));
         }
     }
     let expires = app.clock.now() + valid;
@@ -134,9 +124,6 @@ pub(crate) async fn create_token(
     JsonWrite(write, body): JsonWrite<UserTokenRequest>,
 ) -> Result<Json<UserTokens>, Failure> {
     let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
-    if !ssh_keys.is_empty() {
-        check_side_by_side(&app).await?;
-    }
     let state = app.state().await?;
     if let Some((team, (used, owner))) = namespaces.iter().find_map(|team| Some((team, state.taken_by_team(team)?))) {
         let message = format!(
@@ -178,7 +165,6 @@ pub(crate) async fn set_ssh_keys(
     JsonWrite(write, body): JsonWrite<SshKeys>,
 ) -> Result<Json<UserTokens>, Failure> {
     let SshKeys { keys } = body.parse().await?;
-    check_side_by_side(&app).await?;
     change_trust(&app, &write, TrustStep::SetSshKeys { name: name(&user)?, keys }).await?;
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
 }

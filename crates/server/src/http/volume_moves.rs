@@ -7,7 +7,7 @@ use icefield_api::{
     ErrorCode, SCHEMA, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, VolumeSize, Volumes,
 };
 use icefield_cluster::observe::Observations;
-use icefield_cluster::state::{MOVABLE, MoveEnd, VolumeStep};
+use icefield_cluster::state::{MoveEnd, VolumeStep};
 use icefield_cluster::view::MovableVolumes;
 use icefield_cluster::{Command, view};
 use icefield_placement::ReplicaId;
@@ -72,10 +72,6 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     /// The maximum size of an answer, in bytes.
     const LARGEST: usize = 1 << 10;
     let state = app.state().await?;
-    if state.commands < MOVABLE && app.group.any_is_before(MOVABLE).await {
-        let message = "a server still runs an earlier version, which cannot move volumes; upgrade all of them first";
-        return Err(Failure::new(ErrorCode::Conflict, message));
-    }
     let whose = owner.clone();
     let to = node.clone();
     let look =

@@ -7,12 +7,12 @@ use axum::http::Uri;
 use icefield_api::{VolumeChoice, VolumeOwner, VolumeRelease, Volumes};
 use icefield_cluster::state::{LeftVolume, VolumeStep};
 use icefield_cluster::{Command, view};
+use icefield_plan::{ReplicaId, VolumeFolder};
 
 use super::agents::AgentClient;
 use super::app::{App, settle};
 use super::failure::Failure;
 use super::reading::{Answer, Read};
-use super::rollouts::check_upgraded;
 use super::write::JsonWrite;
 
 /// Returns the volumes on the nodes' own disks, including those that were left behind.
@@ -29,7 +29,6 @@ pub(crate) async fn release(
     JsonWrite(write, body): JsonWrite<VolumeRelease>,
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeRelease { owner } = body.parse().await?;
-    check_upgraded(&app, "release or remove volumes").await?;
     app.change(&write, Command::Volume { at: app.clock.now(), step: VolumeStep::Release { owner } }).await?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))
 }
@@ -40,7 +39,6 @@ pub(crate) async fn choose(
     JsonWrite(write, body): JsonWrite<VolumeChoice>,
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeChoice { owner, node, namespace } = body.parse().await?;
-    check_upgraded(&app, "release or remove volumes").await?;
     let step = VolumeStep::Use { owner, node, namespace };
     app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))
@@ -55,7 +53,6 @@ pub(crate) async fn remove(
     JsonWrite(write, body): JsonWrite<VolumeChoice>,
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeChoice { owner, node, namespace } = body.parse().await?;
-    check_upgraded(&app, "release or remove volumes").await?;
     let step = VolumeStep::Remove { owner: owner.clone(), node: node.clone(), namespace: namespace.clone() };
     app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
     let state = app.group.state().await;
@@ -79,15 +76,12 @@ async fn delete(
 ) -> Result<(), Failure> {
     /// The timeout for the agent's answer. The agent only moves the folder aside before it answers.
     const ANSWER: Duration = Duration::from_secs(10);
-    let path = match &left.folder {
-        Some(folder) => format!("/v1/volume-folders/{folder}"),
-        // Agents of earlier releases know only this.
-        None => {
-            let namespace = left.namespace.as_ref().map(|namespace| format!("?namespace={namespace}"));
-            let service = owner.service.file_name();
-            let path = owner.index.map_or_else(|| service.clone(), |index| format!("{service}/{index}"));
-            format!("/v1/volumes/{path}{}", namespace.unwrap_or_default())
-        }
+    let namespace = left.namespace.as_ref();
+    let directory = match (&left.folder, owner.index) {
+        (Some(directory), _) => directory.clone(),
+        (None, Some(index)) => VolumeFolder::of(&ReplicaId::new(owner.service.clone(), index), namespace),
+        (None, None) => VolumeFolder::of_job(&owner.service, namespace),
     };
+    let path = format!("/v1/volume-folders/{directory}");
     AgentClient::of(app, state, &left.node)?.delete(&path, ANSWER).await
 }

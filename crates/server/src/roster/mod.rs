@@ -125,7 +125,8 @@ impl PeerReports {
     pub async fn may_speak(&self, group: &Group, server: &Name, starts: Timestamp, key: Option<KeyPin>) -> bool {
         let state = group.state().await;
         let identity = Identity::Server(server.clone());
-        let is_another = !state.trust.admits(&identity, starts, key) && state.trust.enrolled.contains_key(&identity);
+        let is_admitted = key.is_some_and(|key| state.trust.admits(&identity, starts, key));
+        let is_another = !is_admitted && state.trust.enrolled.contains_key(&identity);
         let seats = group.seats();
         let has_seat = seats.iter().any(|seat| seat.member.name == server.as_str());
         (!is_another && (seats.is_empty() || has_seat)) || self.has(group, server, key)

@@ -5,7 +5,6 @@ mod audit_file;
 mod audit_sink;
 mod founding;
 mod own_authority;
-mod plain_keys;
 mod prepare;
 mod show_key;
 
@@ -24,7 +23,6 @@ pub(crate) use self::audit_feed::AuditFeed;
 pub(crate) use self::audit_file::write_audit;
 pub use self::audit_sink::AuditSink;
 pub(crate) use self::founding::{Founding, PendingIdentity, write_down};
-pub(crate) use self::plain_keys::forget_plain_keys;
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
 pub(crate) use self::show_key::show_key;
 use crate::vault::seats;

@@ -7,24 +7,23 @@ use icefield_raft::Group;
 
 /// Shows this server's certificate to the leader until the state has its key. `client` authenticates as `identity`.
 ///
-/// The state lacks the key after an upgrade from a version that recorded none, and after a restore. Nodes need nothing
-/// like this, because every heartbeat shows their certificate.
+/// The state lacks the key after a restore. Nodes need nothing like this, because every heartbeat shows their certificate.
 pub(crate) async fn show_key(group: Arc<Group>, identity: Identity, client: Client) {
     /// The pause between two attempts.
     const PAUSE: Duration = Duration::from_secs(1);
     let mut changes = group.changes();
     loop {
         changes.borrow_and_update();
-        let (is_sealed, lacks_key) = {
+        let (has_ca, lacks_key) = {
             let trust = &group.state().await.trust;
-            (trust.is_sealed(), trust.lacks_key(&identity))
+            (!trust.is_empty(), trust.lacks_key(&identity))
         };
         if lacks_key {
             if let Err(error) = client.trust().await {
                 tracing::debug!(%error, "the leader does not know this server's key yet");
             }
             tokio::time::sleep(PAUSE).await;
-        } else if is_sealed || changes.changed().await.is_err() {
+        } else if has_ca || changes.changed().await.is_err() {
             return;
         }
     }

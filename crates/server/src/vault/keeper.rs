@@ -147,15 +147,6 @@ pub(crate) async fn keep(group: Arc<Group>, vault: Arc<Vault>, http: Http, clock
 /// Does what is due now. Returns true if it did anything.
 async fn act(group: &Group, vault: &Vault, http: &Http, clock: Clock) -> Result<bool, String> {
     let leader = group.leader().borrow().clone();
-    if matches!(leader, Leader::Me(_)) {
-        let sealing = vault.seal_authorities(&*group.state().await, &seats(group), clock.now());
-        // Servers of earlier versions do not know these commands and would stop.
-        if let Some(command) = sealing.map_err(|error| error.to_string())?
-            && group.all_are_current().await
-        {
-            return group.propose(command).await.map(|_| true).map_err(|error| error.to_string());
-        }
-    }
     let (step, public) = {
         let state = group.state().await;
         if state.secrets.key.is_none() {
@@ -199,7 +190,6 @@ mod tests {
     use icefield_cluster::state::{SecretId, Trust};
     use icefield_pki::Authority;
     use icefield_spec::{Revision, Timestamp};
-    use icefield_vault::{AuthorityKey, AuthorityRecord};
 
     use super::*;
 
@@ -284,35 +274,21 @@ mod tests {
         assert!(state.secrets.records.is_empty() && state.secrets.last.get() == 1);
         assert!(new.cluster_key(&state).unwrap().is_some());
     }
+
     #[test]
-    fn a_plain_authority_is_sealed_once_all_servers_can_open_it_and_follows_the_key() {
+    fn the_ca_key_is_resealed_when_the_cluster_key_changes() {
         let (one, two) = (vault("s1"), vault("s2"));
         let (mut state, both) = (State::default(), names(&["s1", "s2"]));
         let name = icefield_spec::Name::new("s1").unwrap();
         let authority = Authority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
-        let record = AuthorityRecord {
-            certificate: authority.certificate().clone(),
-            key: AuthorityKey::Plain(authority.key().to_owned()),
-        };
+        let first = one.first_key(&state, &both).unwrap().unwrap();
+        done(&mut state, first);
+        let record = one.cluster_key(&state).unwrap().unwrap().seal_authority(&authority).unwrap();
         let mark = TrustRevisions { bundle: Revision::of(""), signer: authority.fingerprint(), revoked: None };
         state.trust = Arc::new(Trust { authorities: vec![record], mark: Some(mark), ..Trust::default() });
-        let apply = |state: &mut State, command: Command| {
-            let applied = state.apply(state.version.next(), command);
-            assert!(matches!(applied, icefield_cluster::Applied::Done(_)), "{applied:?}");
-        };
-        let first = one.seal_authorities(&state, &both, Timestamp::from_millis(1)).unwrap().unwrap();
-        assert!(matches!(first, Command::Secret { .. }), "the cluster key comes first");
-        apply(&mut state, first);
-        assert_eq!(
-            one.seal_authorities(&state, &both, Timestamp::from_millis(1)),
-            Ok(None),
-            "s2 could not issue certificates"
-        );
         done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
         let grant = one.step(&state, &both, KeyTask::Grant("s2".into())).unwrap().unwrap();
         done(&mut state, grant);
-        let seal = one.seal_authorities(&state, &both, Timestamp::from_millis(1)).unwrap().unwrap();
-        apply(&mut state, seal);
         assert!(!serde_json::to_string(&state).unwrap().contains("PRIVATE KEY"));
         for vault in [&one, &two] {
             assert_eq!(vault.signer(&state).unwrap().as_ref(), Some(&authority));

@@ -2,7 +2,6 @@
 
 mod api;
 mod damage;
-mod formats;
 mod full_disk;
 mod group;
 mod harness;

@@ -67,7 +67,7 @@ fn a_folder_of_another_server_or_group() {
 #[test]
 fn a_folder_of_a_newer_version() {
     let (group, config) = ended();
-    fs::write(config.data.join("server.json"), r#"{"format": 99}"#).unwrap();
+    fs::write(config.data.join("server.json"), r#"{"format_version": 99}"#).unwrap();
     let refusal = refusal(&group, config);
     assert!(refusal.contains("has format 99, written by a newer icefield"), "{refusal}");
 }
@@ -77,7 +77,7 @@ fn a_folder_of_a_version_before_the_first_release() {
     let (group, config) = ended();
     fs::write(config.data.join("server.json"), r#"{"format": 2}"#).unwrap();
     let refusal = refusal(&group, config);
-    assert!(refusal.contains("has format 2") && refusal.contains("`icefield restore`"), "{refusal}");
+    assert!(refusal.contains("before the first release") && refusal.contains("move the directory away"), "{refusal}");
 }
 
 /// Returns the same after some changes, with a snapshot.

@@ -211,7 +211,6 @@ mod tests {
                     api,
                     capacity,
                     drivers: Vec::new(),
-                    plan_schema: 0,
                     started: Timestamp::from_millis(1),
                 },
             );

@@ -32,7 +32,6 @@ impl Fleet {
                 api,
                 capacity,
                 drivers,
-                plan_schema: 0,
                 started: Timestamp::from_millis(1),
             });
         }

@@ -85,7 +85,6 @@ mod tests {
             api,
             capacity,
             drivers,
-            plan_schema: 0,
             started: Timestamp::from_millis(1),
         };
         done(&mut state, register);

@@ -76,8 +76,9 @@ fn declared(nodes: usize, web: (usize, u32), log: bool, db: u32, quota: Option<u
 }
 
 fn happen(sample: &mut Sample, happening: &StateChange) {
-    let target = sample.state.services.get("web").map(|record| record.target);
-    let rollout = |step| Some(Command::Rollout { at: time(1), service: name("web"), to: target?, seen: None, step });
+    let target = sample.state.services.get("shop/web").map(|record| record.target);
+    let seen = sample.state.version;
+    let rollout = |step| Some(Command::Rollout { at: time(1), service: name("shop/web"), to: target?, seen, step });
     let command = match happening {
         StateChange::Apply { nodes, web, log, db, quota } => {
             let spec = Box::new(declared(*nodes, *web, *log, *db, *quota));
@@ -99,7 +100,9 @@ fn happen(sample: &mut Sample, happening: &StateChange) {
         }
         StateChange::Drop { index } => rollout(RolloutStep::Drop { indexes: vec![ReplicaIndex::new(*index)] }),
         StateChange::Switch => rollout(RolloutStep::Switch),
-        StateChange::Undo => Some(Command::Steer { at: time(1), service: name("web"), action: RolloutAction::Undo }),
+        StateChange::Undo => {
+            Some(Command::Steer { at: time(1), service: name("shop/web"), action: RolloutAction::Undo })
+        }
         StateChange::Finish => rollout(RolloutStep::Finish),
         StateChange::Fail => rollout(RolloutStep::Fail { reason: "it crashed".into() }),
         StateChange::Follow => {

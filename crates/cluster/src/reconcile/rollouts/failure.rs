@@ -1,5 +1,4 @@
 use icefield_api::{ReplicaState, RolloutPhase, RolloutState};
-use icefield_plan::RESTARTS_SCHEMA;
 use icefield_spec::{Millis, ReplicaIndex, Timestamp};
 
 use super::view::RolloutView;
@@ -124,15 +123,9 @@ impl RolloutView<'_> {
         }
         let failed_before = |replica: &&ReplicaView<'_>| {
             let is_failed = replica.report.is_some_and(|report| report.state == ReplicaState::Failed);
-            is_failed && self.is_new(replica) && self.decided(replica) < rollout.started && self.can_restart(replica)
+            is_failed && self.is_new(replica) && self.decided(replica) < rollout.started
         };
         self.own.iter().chain(&self.surge).chain(&self.green).find(failed_before).map(|replica| replica.id.index)
-    }
-
-    /// Returns true if the replica's agent knows restarts.
-    fn can_restart(&self, replica: &ReplicaView<'_>) -> bool {
-        let node = replica.assignment.and_then(|assignment| self.state.nodes.get(&assignment.node));
-        node.is_some_and(|record| record.plan_schema >= RESTARTS_SCHEMA)
     }
 
     /// Returns the time of the last decision about the replica.

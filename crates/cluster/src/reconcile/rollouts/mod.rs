@@ -47,7 +47,8 @@ pub(super) fn due(
         let Some(record) = state.services.get(name) else { continue };
         let Some(view) = RolloutView::new(state, seen, wanted, name, service, record, now) else { continue };
         examined += view.own.len();
-        let (service, seen) = (name.clone(), Some(state.version));
+        let service = name.clone();
+        let seen = state.version;
         commands.extend(match view.to_try_again() {
             Some(index) => Some(Command::Steer { at: now, service, action: RolloutAction::RestartReplica(index) }),
             None => view.step().map(|step| Command::Rollout { at: now, service, to: record.target, seen, step }),

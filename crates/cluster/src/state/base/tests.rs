@@ -1,5 +1,4 @@
 use super::*;
-use crate::state::rollout::ORDERED;
 use crate::state::sample::{Sample, name, spec, time};
 use crate::state::{Applied, Command};
 
@@ -10,7 +9,6 @@ fn nodes_are_asked_anew_where_a_rollout_is_retried_by_a_server_whose_clock_is_be
     declared.bases.insert(name("std"), Base { system: Some(system), ..Base::default() });
     declared.nodes.get_mut("n1").unwrap().machine.base = Some(name("std"));
     let mut sample = Sample::with(&["n1"], &declared);
-    sample.done(Command::Upgrade { commands: ORDERED });
     let step = |at, step| Command::Base { at, base: name("std"), to: None, seen: None, step };
     sample.done(step(time(9_000), BaseStep::Advance { nodes: vec![name("n1")] }));
     sample.done(step(time(9_001), BaseStep::Fail { reason: "no".into() }));

@@ -5,17 +5,13 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{ServiceName, Timestamp};
 
 use super::{EventDetails, EventRecord};
-use crate::state::{State, TYPED};
+use crate::state::State;
 
 /// The number of events that are kept.
 const KEPT: usize = 1_000;
 
 /// The number of events of successful scheduled runs that are kept besides.
 const ROUTINE: usize = 300;
-
-/// The version of the commands from which on events name their author, and those of scheduled runs are kept apart.
-/// Servers of earlier releases do neither, and the state must be the same on all.
-const SORTED: u32 = 3;
 
 /// The number of events that one command may add. The others are only counted.
 const MOST: usize = 20;
@@ -66,9 +62,8 @@ impl State {
     }
 
     /// Keeps an event that happens at `at`.
-    pub(in crate::state) fn log(&mut self, at: Timestamp, event: EventDetails) {
+    pub(in crate::state) fn log(&mut self, at: Timestamp, details: EventDetails) {
         self.last_event += 1;
-        let details = if self.commands < TYPED { event.worded() } else { event };
         self.events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None });
         while self.events.len() > KEPT {
             self.events.pop_front();
@@ -77,10 +72,8 @@ impl State {
 
     /// Records `who` as the author of all events after number `last`.
     pub(in crate::state) fn sign_events(&mut self, last: u64, who: &str) {
-        if self.commands >= SORTED {
-            for event in self.events.iter_mut().rev().take_while(|event| event.number > last) {
-                event.by = Some(who.to_owned());
-            }
+        for event in self.events.iter_mut().rev().take_while(|event| event.number > last) {
+            event.by = Some(who.to_owned());
         }
     }
 
@@ -88,7 +81,7 @@ impl State {
     /// every minute would soon push out all others.
     pub(in crate::state) fn sort_out_routine(&mut self, job: &ServiceName, run: &JobRun) {
         let succeeded = run.outcome == Some(RunOutcome::Succeeded) && run.failures == 0;
-        if self.commands < SORTED || run.cause != RunCause::Schedule || !succeeded {
+        if run.cause != RunCause::Schedule || !succeeded {
             return;
         }
         let own = format!("job {job}");
@@ -120,7 +113,7 @@ mod tests {
     use super::*;
     use crate::state::event::{NodeEvent, VolumeEvent};
     use crate::state::sample::{Sample, name, spec, time, unit};
-    use crate::state::{Applied, Author, Command, JobStep, Proposal};
+    use crate::state::{Author, Command, JobStep, Proposal};
 
     #[test]
     fn keeps_the_last_thousand_and_numbers_all() {
@@ -147,15 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn events_are_stored_in_words_until_all_servers_read_them_as_data() {
+    fn events_are_stored_as_data() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let cordon = |action| Command::Node { at: time(5), node: name("n1"), action };
         let last = |sample: &Sample| serde_json::to_string(sample.state.events.back().unwrap()).unwrap();
         sample.done(cordon(NodeAction::Cordon));
-        let worded =
-            r#"{"number":3,"at":5,"kind":"node","subject":"node n1","message":"cordoned: it takes no new replicas"}"#;
-        assert_eq!(last(&sample), worded, "byte for byte as earlier releases do");
-        sample.done(Command::Upgrade { commands: TYPED });
         sample.done(cordon(NodeAction::Uncordon));
         assert_eq!(last(&sample), r#"{"number":4,"at":5,"node":{"node":"n1","event":"uncordoned"}}"#);
         let text = serde_json::to_string(&sample.state).unwrap();
@@ -198,7 +187,6 @@ mod tests {
     #[test]
     fn a_job_that_runs_each_second_pushes_nothing_else_out() {
         let mut sample = jobs();
-        sample.done(Command::Upgrade { commands: SORTED });
         sample.done(Command::Node { at: time(5), node: name("n1"), action: NodeAction::Cordon });
         let cordoned = sample.state.last_event;
         for second in 1..=2_000 {
@@ -220,10 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_sorted_or_signed_before_all_servers_would() {
+    fn only_the_events_of_a_request_name_its_author() {
         let mut sample = jobs();
         run(&mut sample, "tick", time(1_000), true);
-        assert!(sample.state.routine.is_empty());
         let drain = |action| {
             let who = "user anna".to_owned();
             let author = Author {
@@ -238,14 +225,6 @@ mod tests {
             Proposal { author: Some(author), ..Proposal::from(command) }
         };
         sample.command(drain(NodeAction::Drain));
-        assert_eq!(sample.state.events.back().unwrap().by, None);
-        // Snapshots of earlier releases have neither.
-        let text = serde_json::to_string(&sample.state).unwrap();
-        assert!(!text.contains("routine") && !text.contains("commands"), "{text}");
-        sample.state = serde_json::from_str(&text).unwrap();
-        sample.done(Command::Upgrade { commands: SORTED });
-        assert!(matches!(sample.command(Command::Upgrade { commands: SORTED }), Applied::Unchanged(_)));
-        sample.command(drain(NodeAction::Uncordon));
         assert_eq!(sample.state.events.back().unwrap().by.as_deref(), Some("user anna"));
         assert_eq!(sample.state.events.iter().filter(|event| event.by.is_some()).count(), 1);
     }

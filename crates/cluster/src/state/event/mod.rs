@@ -3,7 +3,6 @@
 //! They are kept as data, so that two releases that word an event differently still hold the same state.
 //! [`EventRecord::message`] puts an event into words when somebody reads it.
 
-mod earlier;
 mod job;
 mod log;
 mod node;
@@ -118,9 +117,8 @@ pub enum EventDetails {
         /// Their number.
         count: u64,
     },
-    /// An event in words: a note, or one that a server of an earlier release stored.
-    #[serde(untagged)]
-    Worded {
+    /// A free-form event; see [`crate::Command::Note`].
+    Note {
         /// The kind.
         kind: EventKind,
         /// The object that the event is about.
@@ -175,7 +173,7 @@ impl EventDetails {
             Self::Secret(_) => EventKind::Secret,
             Self::Trouble { machine: Identity::Server(_), .. } => EventKind::Leader,
             Self::Trouble { machine: Identity::Node(_), .. } => EventKind::Node,
-            Self::More { kind, .. } | Self::Worded { kind, .. } => *kind,
+            Self::More { kind, .. } | Self::Note { kind, .. } => *kind,
         }
     }
 
@@ -194,7 +192,7 @@ impl EventDetails {
             Self::Secret(event) => event.subject(),
             Self::Trouble { machine, .. } => named(machine),
             Self::More { .. } => "cluster".into(),
-            Self::Worded { subject, .. } => subject.clone(),
+            Self::Note { subject, .. } => subject.clone(),
         }
     }
 
@@ -212,13 +210,8 @@ impl EventDetails {
             Self::Secret(event) => event.message(),
             Self::Trouble { machine, event } => event.message(machine),
             Self::More { count, .. } => format!("… and {count} more"),
-            Self::Worded { message, .. } => message.clone(),
+            Self::Note { message, .. } => message.clone(),
         }
-    }
-
-    /// Returns this event as earlier releases store it.
-    fn worded(self) -> Self {
-        Self::Worded { kind: self.kind(), subject: self.subject(), message: earlier::message(&self) }
     }
 }
 

@@ -67,8 +67,6 @@ pub enum TrustEvent {
         /// The user.
         user: Name,
     },
-    /// The private keys of the authorities were sealed.
-    Sealed,
     /// A rotation of the authority started.
     RotationStarted,
     /// A phase of the rotation ended.
@@ -92,7 +90,7 @@ impl TrustEvent {
             | Self::UserRevoked { user } => {
                 format!("token of {user}")
             }
-            Self::Sealed | Self::RotationStarted | Self::RotationAdvanced { .. } => "authority".into(),
+            Self::RotationStarted | Self::RotationAdvanced { .. } => "authority".into(),
         }
     }
 
@@ -107,7 +105,6 @@ impl TrustEvent {
             Self::UserCreated { by, role, .. } => format!("made by {by}, role {role}"),
             Self::SshKeysChanged { .. } => "has other SSH keys".into(),
             Self::UserRotated { .. } => "replaced by a new one".into(),
-            Self::Sealed => "its private key is sealed from now on".into(),
             Self::RotationStarted => "a new one is made known to every machine".into(),
             Self::RotationAdvanced { phase, without } => {
                 let done = match phase {

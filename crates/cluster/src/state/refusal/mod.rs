@@ -17,7 +17,7 @@ mod trust;
 mod unknown;
 mod volume;
 
-use icefield_api::{ErrorCode, StateVersion};
+use icefield_api::{ClusterVersion, ErrorCode, StateVersion};
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
@@ -85,10 +85,17 @@ pub enum Refusal {
     /// The repository or the followed branch cannot be changed like this.
     #[error(transparent)]
     Git(#[from] GitRefusal),
-    /// A refusal as earlier releases stored it: in words.
-    #[error("{0}")]
-    #[serde(untagged)]
-    Worded(String),
+    /// Not all servers support the command yet.
+    #[error(
+        "this change needs cluster version {required}, but the cluster is at version {current}; upgrade all servers \
+         (`icefield upgrade`), and check that all are reachable (`icefield member list`)"
+    )]
+    NeedsUpgrade {
+        /// The version that the command needs.
+        required: ClusterVersion,
+        /// The cluster's version.
+        current: ClusterVersion,
+    },
 }
 
 impl Refusal {
@@ -108,13 +115,8 @@ impl Refusal {
             | Self::Job(_)
             | Self::Volume(_)
             | Self::Secret(_)
-            | Self::Worded(_) => ErrorCode::Conflict,
+            | Self::NeedsUpgrade { .. } => ErrorCode::Conflict,
         }
-    }
-
-    /// Returns this refusal as earlier releases store it.
-    pub(super) fn worded(self) -> Self {
-        Self::Worded(self.to_string())
     }
 }
 
@@ -129,21 +131,11 @@ mod tests {
     use crate::state::sample::name;
 
     #[test]
-    fn refusals_of_earlier_releases_are_read_and_written_as_they_were() {
-        let text = r#""there is no service api""#;
-        let refusal: Refusal = serde_json::from_str(text).unwrap();
-        assert_eq!(refusal, Refusal::Worded("there is no service api".into()));
-        assert_eq!(serde_json::to_string(&refusal).unwrap(), text);
-        assert_eq!(refusal.code(), ErrorCode::Conflict);
-    }
-
-    #[test]
     fn refusals_are_data_in_the_state() {
         let refusal = Refusal::from(Unknown::Service(name("api")));
         let text = serde_json::to_string(&refusal).unwrap();
         assert_eq!(text, r#"{"unknown":{"service":"api"}}"#);
         assert_eq!(serde_json::from_str::<Refusal>(&text).unwrap(), refusal);
-        assert_eq!(refusal.clone().worded(), Refusal::Worded("there is no service api".into()));
         assert_eq!(refusal.code(), ErrorCode::NotFound);
     }
 }

@@ -1,5 +1,5 @@
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::ServiceName;
 use serde::{Deserialize, Serialize};
 
 /// The reason for which a service or a replica is not restarted.
@@ -29,12 +29,6 @@ pub enum RestartRefusal {
     Undeclared {
         /// The service.
         service: ServiceName,
-    },
-    /// An agent of an earlier release cannot restart replicas.
-    #[error("the agent of {node} is of an earlier release, which cannot restart replicas; upgrade it")]
-    OldAgent {
-        /// The node.
-        node: Name,
     },
     /// The service is being restarted.
     #[error("{service} is being restarted already; `icefield rollout status {service}` shows the progress")]

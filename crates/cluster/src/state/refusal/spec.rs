@@ -21,6 +21,9 @@ pub enum SpecRefusal {
     /// A team's declaration comes before the fleet's.
     #[error("the cluster has no machines yet; an operator declares them first, with `icefield apply FILE`")]
     NoFleet,
+    /// The spec declares a service or job both with and without the namespace in its name.
+    #[error("{0} is declared twice")]
+    DuplicateName(ServiceName),
     /// The spec names secrets that do not exist.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     MissingSecrets(Vec<MissingSecret>),
@@ -44,6 +47,7 @@ impl SpecRefusal {
     /// Returns the kind of error that a client is told.
     pub(super) fn code(&self) -> ErrorCode {
         match self {
+            Self::DuplicateName(_) => ErrorCode::InvalidSpec,
             Self::MissingSecrets(_) => ErrorCode::UnknownSecret,
             Self::ScaledDaemon { .. } => ErrorCode::Unsupported,
             Self::OtherCluster { .. } | Self::NoFleet | Self::NotScaled { .. } => ErrorCode::Conflict,

@@ -21,9 +21,6 @@ pub enum TrustRefusal {
     /// Another authority issues certificates now.
     #[error("another authority issues certificates by now")]
     OtherAuthority,
-    /// The authorities changed while their private keys were being sealed.
-    #[error("the authorities have changed meanwhile")]
-    AuthoritiesChanged,
     /// Only one rotation can be under way.
     #[error("a rotation is under way: {}", phase(*.0))]
     Rotating(RotationPhase),
@@ -167,7 +164,6 @@ impl TrustRefusal {
             Self::HasAuthority
             | Self::AuthorityReplaced
             | Self::OtherAuthority
-            | Self::AuthoritiesChanged
             | Self::Rotating(_)
             | Self::NotRotating
             | Self::UnknownKeys(_)

@@ -76,12 +76,6 @@ pub enum VolumeRefusal {
         /// The node.
         node: Name,
     },
-    /// The agent of the node is too old.
-    #[error("the agent of {node} is of an earlier version, which cannot move volumes; upgrade it first")]
-    OldAgent {
-        /// The node.
-        node: Name,
-    },
     /// The owner has left other volumes on the node.
     #[error("{owner} has left older volumes on {node}; `icefield volume remove {owner} {node}` deletes them")]
     LeftThere {

@@ -12,9 +12,7 @@ fn fleet(version: &str) -> Spec {
 }
 
 fn cluster() -> Sample {
-    let mut sample = Sample::with(&["n1"], &fleet("a"));
-    sample.done(Command::Upgrade { commands: SIDE_BY_SIDE });
-    sample
+    Sample::with(&["n1"], &fleet("a"))
 }
 
 /// Returns the command that gives a declaration one service, `web`.

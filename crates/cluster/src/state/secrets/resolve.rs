@@ -160,7 +160,7 @@ impl State {
         part: Option<&DeclarationName>,
     ) -> Vec<MissingSecret> {
         let has_others = !namespaces.is_empty() || part.is_some() || !spec.declared_by.is_empty();
-        let Some(in_force) = self.spec.as_deref().filter(|_| has_others && self.is_upgraded()) else {
+        let Some(in_force) = self.spec.as_deref().filter(|_| has_others) else {
             return self.secrets.resolve(spec);
         };
         let owners = &spec.declared_by;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_api::StateVersion;
 use icefield_pki::Fingerprint;
 use icefield_spec::{SecretVersion, Timestamp};
-use icefield_vault::{AuthorityKey, AuthorityRecord, KeyId, PublicKey, Sealed};
+use icefield_vault::{AuthorityRecord, KeyId, PublicKey, Sealed};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -186,12 +186,12 @@ impl State {
         mut sealed: BTreeMap<Fingerprint, Sealed>,
     ) -> Result<Option<Vec<AuthorityRecord>>, SecretRefusal> {
         let is_lost = !self.secrets.key.iter().any(|key| key.granted.keys().any(|one| next.granted.contains_key(one)));
-        if sealed.is_empty() && (is_lost || !self.trust.is_sealed()) {
+        if sealed.is_empty() && (is_lost || self.trust.is_empty()) {
             return Ok(None);
         }
         let anew = |record: &AuthorityRecord| {
             let sealed = sealed.remove(&record.fingerprint())?;
-            Some(AuthorityRecord { key: AuthorityKey::Sealed(sealed), ..record.clone() })
+            Some(AuthorityRecord { key: sealed, ..record.clone() })
         };
         let all: Option<Vec<AuthorityRecord>> = self.trust.authorities.iter().map(anew).collect();
         all.map(Some).ok_or(SecretRefusal::Changed)

@@ -67,7 +67,13 @@ fn settled() -> (Sample, ClusterKey) {
 
 fn finish(sample: &mut Sample) {
     let to = sample.state.services["web"].target;
-    sample.done(Command::Rollout { at: time(9), service: name("web"), to, seen: None, step: RolloutStep::Finish });
+    sample.done(Command::Rollout {
+        at: time(9),
+        service: name("web"),
+        to,
+        seen: sample.state.version,
+        step: RolloutStep::Finish,
+    });
 }
 
 fn versions(sample: &Sample, text: &str) -> Vec<u64> {
@@ -113,7 +119,7 @@ fn a_version_is_kept_as_long_as_a_rollout_may_go_back_to_it() {
     assert_eq!(versions(&sample, "db"), [1, 2]);
     let to = sample.state.services["web"].target;
     let fail = RolloutStep::Fail { reason: "web/0 cannot log in".into() };
-    sample.done(Command::Rollout { at: time(9), service: name("web"), to, seen: None, step: fail });
+    sample.done(Command::Rollout { at: time(9), service: name("web"), to, seen: sample.state.version, step: fail });
     assert_eq!(versions(&sample, "db"), [1, 2], "it goes back to the first one");
     finish(&mut sample);
     sample.done(set(&key, "db", "right"));
@@ -256,13 +262,4 @@ fn a_new_key_takes_over_all_of_a_moment_or_nothing() {
     let (id, version) = sample.state.secrets.version(SecretVersion::new(1)).unwrap();
     assert_eq!(next.open(&id.to_string(), &version.sealed).unwrap().reveal(), b"hunter2");
     assert!(matches!(sample.command(set(&key, "db", "x")), Applied::Refused(_)), "sealed with the key before");
-}
-
-#[test]
-fn a_state_of_before_there_were_secrets_is_read_and_writes_none() {
-    let sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
-    let text = serde_json::to_string(&sample.state).unwrap();
-    assert!(!text.contains("\"secrets\""));
-    let read: crate::State = serde_json::from_str(&text).unwrap();
-    assert_eq!(read, sample.state);
 }

@@ -20,7 +20,6 @@ pub struct Enrolment {
     /// The start of its first certificate.
     pub starts: Timestamp,
     /// The start of the newest certificate that is recorded.
-    #[serde(default)]
     pub newest: Timestamp,
     /// The authority of the certificate that the machine used last.
     pub authority: Fingerprint,
@@ -28,8 +27,7 @@ pub struct Enrolment {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundle: Option<Revision>,
     /// The machine's keys: that of its last request for a renewal, and that of its next certificate. Empty for a
-    /// machine that joined before keys were recorded or before a restore, and has not been in contact since. Then the
-    /// first key that it uses is taken for its own.
+    /// machine that has not been in contact since a restore. Then the first key that it uses is taken for its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<KeyPin>,
     /// The machine's report about itself when it joined. It cannot change that later.
@@ -44,9 +42,8 @@ pub struct Renewal {
     pub shown: Timestamp,
     /// The start of the new certificate.
     pub next: Timestamp,
-    /// The key of the new certificate. Absent in logs of earlier releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<KeyPin>,
+    /// The key of the new certificate.
+    pub key: KeyPin,
 }
 
 /// The report of a machine about its certificate and its bundle.
@@ -54,7 +51,7 @@ pub struct Renewal {
 pub(super) struct Report {
     pub(super) authority: Fingerprint,
     pub(super) bundle: Revision,
-    pub(super) key: Option<KeyPin>,
+    pub(super) key: KeyPin,
     pub(super) renewal: Option<Renewal>,
 }
 
@@ -70,21 +67,21 @@ impl Enrolment {
     }
 
     /// Returns true if `key` is one of the machine's, or if its keys are not known yet.
-    pub fn recognises(&self, key: Option<KeyPin>) -> bool {
-        self.keys.is_empty() || key.is_some_and(|key| self.keys.contains(&key))
+    pub fn recognises(&self, key: KeyPin) -> bool {
+        self.keys.is_empty() || self.keys.contains(&key)
     }
 }
 
 impl Trust {
     /// Returns true if a certificate for `identity` and `key` that starts at `starts` is valid. TLS has checked already
     /// that an authority of the bundle issued it and that it has not expired.
-    pub fn admits(&self, identity: &Identity, starts: Timestamp, key: Option<KeyPin>) -> bool {
+    pub fn admits(&self, identity: &Identity, starts: Timestamp, key: KeyPin) -> bool {
         self.enrolled.get(identity).is_some_and(|enrolment| starts >= enrolment.starts && enrolment.recognises(key))
     }
 
     /// Returns true if the key of this machine is not recorded yet.
     pub fn lacks_key(&self, identity: &Identity) -> bool {
-        self.is_sealed() && self.enrolled.get(identity).is_some_and(|enrolment| enrolment.keys.is_empty())
+        self.enrolled.get(identity).is_some_and(|enrolment| enrolment.keys.is_empty())
     }
 
     /// Returns true if the state already has what a machine reports about its certificate and its bundle.
@@ -98,7 +95,7 @@ impl Trust {
     pub(super) fn take_in(&mut self, chain: &Chain, facts: Option<MachineFacts>, at: Timestamp) {
         let identity = chain.identity().clone();
         let starts = chain.starts();
-        let keys = if self.is_sealed() { vec![chain.key()] } else { Vec::new() };
+        let keys = vec![chain.key()];
         let enrolment =
             Enrolment { since: at, starts, newest: starts, authority: chain.authority(), bundle: None, keys, facts };
         if self.enrolled.insert(identity.clone(), enrolment).is_some() {
@@ -130,7 +127,6 @@ impl Trust {
     pub(super) fn report(&mut self, identity: &Identity, report: Report) -> Result<bool, TrustRefusal> {
         let Report { authority, bundle, key, renewal } = report;
         let known = self.knows(identity, authority, bundle);
-        let records_keys = self.is_sealed();
         let enrolment = self.enrolled.get_mut(identity).ok_or_else(|| TrustRefusal::NotEnrolled(identity.clone()))?;
         if renewal.is_some_and(|renewal| renewal.shown < enrolment.starts) || !enrolment.recognises(key) {
             return Err(TrustRefusal::Replaced(identity.clone()));
@@ -140,9 +136,10 @@ impl Trust {
         if let Some(Renewal { next, .. }) = renewal {
             enrolment.newest = enrolment.newest.max(next);
         }
-        let next_key = renewal.and_then(|renewal| renewal.key);
-        if records_keys && (next_key.is_some() || enrolment.keys.is_empty()) {
-            enrolment.keys = key.into_iter().chain(next_key.filter(|next| Some(*next) != key)).collect();
+        if renewal.is_some() || enrolment.keys.is_empty() {
+            enrolment.keys = vec![key];
+            enrolment.keys.extend(renewal.map(|renewal| renewal.key));
+            enrolment.keys.dedup();
         }
         Ok(!known || renewal.is_some())
     }

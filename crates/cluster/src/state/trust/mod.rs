@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::enrolment::{Enrolment, Renewal, VALIDITY};
 pub use self::join_token::{JoinRecord, JoinTokenUse};
-pub use self::pool::{POOLED, PoolGrant};
+pub use self::pool::PoolGrant;
 pub use self::step::TrustStep;
 pub use self::user_token::{Secret, UserRecord};
 
@@ -57,12 +57,6 @@ impl Trust {
     /// Returns true if the cluster has no certificates.
     pub fn is_empty(&self) -> bool {
         self.authorities.is_empty()
-    }
-
-    /// Returns true if the private keys of all authorities are sealed. Only then does the state record machines' keys
-    /// and revoked certificates: servers of earlier releases do neither, and they cannot read sealed keys.
-    pub fn is_sealed(&self) -> bool {
-        !self.is_empty() && self.authorities.iter().all(AuthorityRecord::is_sealed)
     }
 
     /// Returns the authority that issues certificates.

@@ -10,9 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{State, TrustRefusal};
 
-/// The version of the commands from which tokens can be for pools, machines report facts, and bases have roots.
-pub const POOLED: u32 = 9;
-
 /// The part of a join token that lets several machines join one pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolGrant {

@@ -11,10 +11,6 @@ impl Trust {
     /// Revokes the certificates of `identity` that start at `last` or earlier. Machines and commands see from the
     /// [`icefield_api::TrustRevisions`] that the list has changed, and fetch it.
     pub(super) fn revoke(&mut self, identity: Identity, last: Timestamp, at: Timestamp) {
-        // Servers of earlier releases do not keep the list, and the state must be the same on all.
-        if !self.is_sealed() {
-            return;
-        }
         self.revoked.forget_before(at - LIFETIME);
         self.revoked.revoke(identity, last);
         if let Some(mark) = &mut self.mark {
@@ -35,7 +31,7 @@ impl Trust {
             Identity::Server(name) => members.contains(name.as_str()),
             Identity::Node(_) => false,
         });
-        PeerPolicy { revoked, keys: Arc::new(keys), has_all_servers: self.is_sealed() }
+        PeerPolicy { revoked, keys: Arc::new(keys), has_all_servers: !self.is_empty() }
     }
 
     /// Prepares the state for a cluster that starts again with `me` as its only server: after a restore, or after all

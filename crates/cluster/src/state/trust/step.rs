@@ -1,10 +1,10 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SshKey};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
-use icefield_vault::{AuthorityKey, AuthorityRecord, Sealed};
+use icefield_vault::AuthorityRecord;
 use serde::{Deserialize, Serialize};
 
 use super::enrolment::Report;
@@ -47,7 +47,7 @@ pub enum TrustStep {
         request: Revision,
         /// The certificate that it gets.
         chain: Chain,
-        /// Its report about itself. Only from version 9 of the commands on.
+        /// Its report about itself.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         facts: Option<MachineFacts>,
     },
@@ -64,9 +64,8 @@ pub enum TrustStep {
         authority: Fingerprint,
         /// The revision of its bundle.
         bundle: Revision,
-        /// The key of the certificate that it uses. Absent in logs of earlier releases.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        key: Option<KeyPin>,
+        /// The key of the certificate that it uses.
+        key: KeyPin,
         /// The renewal of its certificate, if it has asked for one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         renewal: Option<Renewal>,
@@ -77,12 +76,6 @@ pub enum TrustStep {
         identity: Identity,
         /// Its key.
         key: KeyPin,
-    },
-    /// Replaces the private keys of the authorities, which earlier releases stored as plain text, by sealed ones.
-    /// Proposed when every server can read sealed keys.
-    Seal {
-        /// The sealed keys by the fingerprints of the authorities' certificates.
-        authorities: BTreeMap<Fingerprint, Sealed>,
     },
     /// Revokes the certificates of a machine.
     Forget {
@@ -106,7 +99,7 @@ pub enum TrustStep {
         #[serde(with = "icefield_spec::plain_millis")]
         overlap: Millis,
     },
-    /// Replaces the SSH keys of a user. Only from version 10 of the commands on.
+    /// Replaces the SSH keys of a user.
     SetSshKeys {
         /// The user.
         name: Name,
@@ -137,7 +130,9 @@ pub enum TrustStep {
 impl State {
     /// Changes the authorities, machines or tokens.
     pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Refusal> {
-        if !step.seals().all(|sealed| self.secrets.key.as_ref().is_some_and(|key| key.id == sealed.key)) {
+        if let TrustStep::Found { authority, .. } | TrustStep::Rotate { authority, .. } = &step
+            && self.secrets.key.as_ref().is_none_or(|key| key.id != authority.key.key)
+        {
             return Err(SecretRefusal::KeyReplaced.into());
         }
         if let TrustStep::Enrol { token, request, chain, .. } = &step
@@ -155,22 +150,6 @@ impl State {
             StepOutcome::Event(event) => self.log(at, EventDetails::Trust(event)),
         }
         Ok(if relabels { Effect::Basis } else { Effect::Noted })
-    }
-}
-
-impl TrustStep {
-    /// Returns the sealed private keys that the step contains.
-    fn seals(&self) -> impl Iterator<Item = &Sealed> {
-        let (one, all) = match self {
-            Self::Found { authority, .. } | Self::Rotate { authority, .. } => (Some(&authority.key), None),
-            Self::Seal { authorities } => (None, Some(authorities.values())),
-            _ => (None, None),
-        };
-        let one = one.and_then(|key| match key {
-            AuthorityKey::Sealed(sealed) => Some(sealed),
-            AuthorityKey::Plain(_) => None,
-        });
-        one.into_iter().chain(all.into_iter().flatten())
     }
 }
 
@@ -223,15 +202,6 @@ impl Trust {
                 return Ok(changed(self.report(&identity, Report { authority, bundle, key, renewal })?));
             }
             TrustStep::Pin { identity, key } => return Ok(changed(self.pin(&identity, key))),
-            TrustStep::Seal { mut authorities } => {
-                let sealed = |record: &AuthorityRecord| {
-                    let sealed = authorities.remove(&record.fingerprint())?;
-                    Some(AuthorityRecord { key: AuthorityKey::Sealed(sealed), ..record.clone() })
-                };
-                let sealed: Option<Vec<AuthorityRecord>> = self.authorities.iter().map(sealed).collect();
-                self.authorities = sealed.ok_or(TrustRefusal::AuthoritiesChanged)?;
-                TrustEvent::Sealed
-            }
             TrustStep::Forget { identity } => {
                 if !self.expel(&identity, at) {
                     return Ok(StepOutcome::Unchanged);

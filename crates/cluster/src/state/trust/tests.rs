@@ -6,7 +6,7 @@ use std::time::Duration;
 use icefield_api::{JoinRole, NodeAction, Role, RotationPhase, TokenProof};
 use icefield_pki::{Authority, Chain, Identity, JoinToken, KeyPair, UserToken};
 use icefield_spec::{Millis, Revision, SecretVersion, Timestamp};
-use icefield_vault::{AuthorityKey, ClusterKey, KeyId, ServerKey};
+use icefield_vault::{ClusterKey, KeyId, ServerKey};
 
 use super::*;
 use crate::observe::Observations;
@@ -42,24 +42,16 @@ impl Cluster {
     fn new() -> (Self, UserToken) {
         let mut cluster = Self { sample: Sample::default(), now: time(NOW), key: ClusterKey::generate().unwrap() };
         cluster.change_key(None, &ServerKey::generate());
-        let token = cluster.found(|key, authority| key.seal_authority(authority).unwrap());
+        let token = cluster.found();
         (cluster, token)
     }
 
-    /// Creates a state as earlier releases store it: with the authority's private key as plain text, and without
-    /// machines' keys.
-    fn of_before() -> (Self, UserToken) {
-        let mut cluster = Self { sample: Sample::default(), now: time(NOW), key: ClusterKey::generate().unwrap() };
-        let token = cluster.found(|_, authority| plain(authority));
-        (cluster, token)
-    }
-
-    fn found(&mut self, record: impl Fn(&ClusterKey, &Authority) -> AuthorityRecord) -> UserToken {
+    fn found(&mut self) -> UserToken {
         let authority = authority();
         let token = UserToken::generate(authority.fingerprint()).unwrap();
         let server = issue(&authority, Identity::Server(name("s1")), time(NOW));
         let (admin, secret) = (name("admin"), secret(&token, None));
-        let authority = record(&self.key, &authority).into();
+        let authority = self.sealed(&authority);
         self.done(TrustStep::Found { authority, server, admin, token: secret });
         token
     }
@@ -113,7 +105,7 @@ impl Cluster {
     }
 
     fn admits(&self, chain: &Chain) -> bool {
-        self.trust().admits(chain.identity(), chain.starts(), Some(chain.key()))
+        self.trust().admits(chain.identity(), chain.starts(), chain.key())
     }
 
     /// Enrols a node, and returns its certificate.
@@ -127,8 +119,8 @@ impl Cluster {
 
     /// Returns a machine's report that it has the present bundle, with a renewal to `next` if that is given.
     fn renewal(&self, shown: &Chain, next: Option<&Chain>) -> TrustStep {
-        let renewal = next.map(|next| Renewal { shown: shown.starts(), next: next.starts(), key: Some(next.key()) });
-        let (identity, authority, key) = (shown.identity().clone(), shown.authority(), Some(shown.key()));
+        let renewal = next.map(|next| Renewal { shown: shown.starts(), next: next.starts(), key: next.key() });
+        let (identity, authority, key) = (shown.identity().clone(), shown.authority(), shown.key());
         TrustStep::Told { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
     }
 
@@ -143,14 +135,6 @@ impl Cluster {
         due.into_iter().for_each(|command| self.sample.done(command.clone()));
         !reconcile(&self.sample.state, &seen, &Config::default(), self.now).is_empty()
     }
-}
-
-/// Returns an authority as earlier releases store it.
-fn plain(authority: &Authority) -> AuthorityRecord {
-    let text = serde_json::to_string(authority).unwrap();
-    let record: AuthorityRecord = serde_json::from_str(&text).unwrap();
-    assert!(!record.is_sealed() && serde_json::to_string(&record).unwrap() == text);
-    record
 }
 
 fn issue(authority: &Authority, identity: Identity, now: Timestamp) -> Chain {
@@ -265,35 +249,28 @@ fn servers_reach_the_servers_of_the_cluster_alone() {
     assert!(!refuses(&cluster, &["s1", "s2"], &s2), "its successor has yet to catch up");
     assert!(refuses(&cluster, &["s1"], &s2));
 
-    let (before, _) = Cluster::of_before();
-    let other = before.chain(Identity::Server(name("s1")));
-    assert!(!refuses(&before, &["s1"], &other), "its key is not known");
+    cluster.sample.state.begin_anew("s1", cluster.now);
+    let other = cluster.chain(Identity::Server(name("s1")));
+    assert!(!refuses(&cluster, &["s1"], &other), "its key is not known after a restore");
 }
 
 #[test]
-fn the_state_of_an_earlier_version_is_sealed_and_learns_keys_before_a_rotation() {
-    let (mut cluster, _) = Cluster::of_before();
+fn a_ca_key_must_be_sealed_with_the_current_cluster_key() {
+    let (mut cluster, _) = Cluster::new();
+    assert!(!serde_json::to_string(&cluster.sample.state).unwrap().contains("PRIVATE KEY"));
+    let foreign = ClusterKey::generate().unwrap().seal_authority(&authority()).unwrap();
+    cluster.refused(TrustStep::Rotate { authority: foreign.into(), until: time(NOW) }, "has just been replaced");
+}
+
+#[test]
+fn a_restored_cluster_learns_keys_before_a_rotation() {
+    let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
     let other = cluster.chain(node("n1"));
+    cluster.sample.state.begin_anew("s1", cluster.now);
     assert!(cluster.admits(&own) && cluster.admits(&other), "no key is known");
-    let text = serde_json::to_string(&cluster.sample.state.trust).unwrap();
-    assert!(text.contains("PRIVATE KEY") && !text.contains("keys") && !text.contains("revoked"), "{text}");
-    assert!(!cluster.trust().lacks_key(&node("n1")), "none is recorded before all servers do");
 
-    cluster.change_key(None, &ServerKey::generate());
-    let record = cluster.trust().signer().unwrap().clone();
-    let authority = cluster.key.open_authority(&record).unwrap();
-    let AuthorityKey::Sealed(sealed) = cluster.sealed(&authority).key else { panic!() };
-    cluster.refused(TrustStep::Seal { authorities: BTreeMap::new() }, "have changed meanwhile");
-    let foreign = ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
-    let AuthorityKey::Sealed(foreign) = foreign.key else { panic!() };
-    let fingerprint = record.fingerprint();
-    cluster.refused(TrustStep::Seal { authorities: [(fingerprint, foreign)].into() }, "has just been replaced");
-    cluster.done(TrustStep::Seal { authorities: [(fingerprint, sealed)].into() });
-    assert!(!serde_json::to_string(&cluster.sample.state).unwrap().contains("PRIVATE KEY"));
-    assert_eq!(cluster.key.open_authority(cluster.trust().signer().unwrap()).unwrap(), authority);
-
-    let rotate = TrustStep::Rotate { authority: cluster.sealed(&self::authority()), until: time(NOW) };
+    let rotate = TrustStep::Rotate { authority: cluster.sealed(&authority()), until: time(NOW) };
     cluster.refused(rotate.clone(), "the keys of server/s1, node/n1 are not known yet");
     let s1 = cluster.chain(Identity::Server(name("s1")));
     for chain in [&own, &s1] {
@@ -306,14 +283,11 @@ fn the_state_of_an_earlier_version_is_sealed_and_learns_keys_before_a_rotation()
 }
 
 #[test]
-fn a_node_that_was_never_heard_of_is_removed_once_all_servers_know_how() {
+fn a_node_that_was_never_heard_of_is_removed() {
     let remove = |cluster: &mut Cluster| {
         let (at, action) = (cluster.now, NodeAction::Remove);
         cluster.sample.command(Command::Node { at, node: name("n1"), action })
     };
-    let (mut before, _) = Cluster::of_before();
-    before.join("n1");
-    assert!(matches!(remove(&mut before), Applied::Refused(_)), "so do servers of earlier versions");
     let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
     assert!(cluster.sample.state.has_unseen(&name("n1")));
@@ -388,7 +362,7 @@ fn no_debug_output_no_event_and_no_state_shows_a_secret() {
     let state = &cluster.sample.state;
     let command = Command::Trust {
         at: time(1),
-        step: TrustStep::Rotate { authority: plain(&authority()).into(), until: time(0) },
+        step: TrustStep::Rotate { authority: cluster.sealed(&authority()), until: time(0) },
     };
     let shown = format!("{state:?} {command:?} {}", serde_json::to_string(&state.events).unwrap());
     assert!(!shown.contains("PRIVATE KEY") && !shown.contains("BEGIN"), "{shown}");

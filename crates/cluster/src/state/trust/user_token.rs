@@ -21,7 +21,7 @@ pub struct UserRecord {
     pub created: Timestamp,
     /// The author.
     pub by: String,
-    /// The keys with which the user pushes by SSH. Only from version 10 of the commands on.
+    /// The keys with which the user pushes by SSH.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ssh_keys: BTreeSet<SshKey>,
 }

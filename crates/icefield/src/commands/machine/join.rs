@@ -60,6 +60,7 @@ pub(super) struct JoinArgs {
 pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     log_to_stderr();
     let JoinArgs { seed, data, address, port, no_setup, dmi, agent } = arguments;
+    icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
     let boot = Boot { seed, data, address, sets_up: !no_setup, dmi };
     let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
         Belonging::Icefield(booted) => booted,
