@@ -172,7 +172,7 @@ mod tests {
         sample.remove("web/2");
         assert_eq!(sample.state.rebalance.as_ref().unwrap().left.len(), 1);
         place(&mut sample, to_n3("web/0", "n1"));
-        assert_eq!(sample.last_message(), "done: 1 of 2 moves; the others had become needless");
+        assert_eq!(sample.last_message(), "done: 1 of 2 moves; the others were no longer needed");
     }
 
     #[test]

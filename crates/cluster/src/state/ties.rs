@@ -225,15 +225,15 @@ mod tests {
         let mut sample = placed();
         sample.apply(&databases(&NODES, "a", 1));
         assert_eq!(ties(&sample), ["0 to n1"]);
-        assert_eq!(sample.last_message(), "its volumes tie it to n2 no longer: scaled down to 1");
+        assert_eq!(sample.last_message(), "its volumes no longer tie it to n2: scaled down to 1");
         sample.apply(&databases(&NODES, "a", 2));
         assert_eq!(ties(&sample), ["0 to n1", "1 to n2"], "it is still there");
         sample.apply(&databases(&NODES[1..], "a", 2));
         assert_eq!(ties(&sample), ["1 to n2"]);
-        assert_eq!(sample.last_message(), "its volumes tie it to n1 no longer: n1 is declared no more");
+        assert_eq!(sample.last_message(), "its volumes no longer tie it to n1: n1 is no longer declared");
         sample.apply(&spec(&NODES, &[]));
         assert!(sample.state.ties.is_empty());
-        assert_eq!(sample.last_message(), "its volumes tie it to n2 no longer: the service is gone");
+        assert_eq!(sample.last_message(), "its volumes no longer tie it to n2: the service is gone");
     }
 
     #[test]
@@ -286,6 +286,6 @@ mod tests {
         assert_eq!(ties(&sample).len(), 2);
         sample.step("b", RolloutStep::Finish);
         assert!(sample.state.ties.is_empty());
-        assert_eq!(sample.last_message(), "its volumes tie it to n2 no longer: the service has no volumes any more");
+        assert_eq!(sample.last_message(), "its volumes no longer tie it to n2: the service no longer has volumes");
     }
 }
