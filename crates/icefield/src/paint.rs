@@ -2,7 +2,7 @@
 //!
 //! Names, messages and files come from nodes, services, servers and strangers. An escape sequence in one of them could rewrite
 //! the screen, or type commands. For this reason the colour codes of this program carry a mark that nobody can guess. On
-//! output, [`safe_for_terminal`] replaces every other control character with a symbol for it.
+//! output, `safe_for_terminal` replaces every other control character with a symbol for it.
 
 use std::fmt::{self, Display};
 use std::hash::{BuildHasher as _, RandomState};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::Unplaced;
-use icefield_spec::{Affinity, Port, Problems, Quota, ReplicaIndex, Service, ServiceName, Spec, Volume};
+use icefield_spec::{Affinity, Port, Quota, ReplicaIndex, Service, ServiceName, Spec, Volume};
 use proptest::prelude::*;
 
 use super::check_overreach;
@@ -88,17 +88,17 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
     panic!("it does not settle: {:?}", sample.state.events.iter().rev().take(10).collect::<Vec<_>>());
 }
 
-/// Returns the problems of a spec whose names lack their namespaces, as a server finds them.
-fn problems(spec: &Spec) -> Problems {
+/// Returns `spec` with the namespaces in the names of its services, as a server keeps it.
+fn qualified(spec: &Spec) -> Spec {
     let mut spec = spec.clone();
     spec.with_namespaces().unwrap();
-    spec.validate()
+    spec
 }
 
 /// Applies `spec` as the deployer of [`OWN`], with the checks of a server.
 fn apply(sample: &mut Sample, spec: &Spec) -> Result<(), String> {
     let namespaces = BTreeSet::from([name(OWN)]);
-    let problems = problems(spec);
+    let problems = spec.validate();
     if !problems.is_empty() {
         return Err(format!("{problems:?}"));
     }
@@ -153,7 +153,7 @@ proptest! {
                 service.priority = service.priority.min(0);
             }
         }
-        prop_assume!(problems(&before).is_empty());
+        prop_assume!(qualified(&before).validate().is_empty());
         let mut sample = Sample::with(&NODES, &before);
         settle(&mut sample);
 
@@ -172,6 +172,8 @@ proptest! {
                 service.rules.keep_with.retain(|company| there.contains(&company.service));
             }
         }
+        let before = qualified(&before);
+        let after = qualified(&after);
         let then = sample.state.clone();
         let applied = apply(&mut sample, &after);
         prop_assume!(applied.is_ok());
@@ -190,7 +192,7 @@ proptest! {
             let declared = &after.services[&replica.service];
             for reason in reasons.iter().filter(|_| is_foreign(declared)) {
                 let Some((other, _)) = reason.rule.split_once(" keeps from it by ") else { continue };
-                let keeps_away = |service: &Service| service.rules.keep_from.iter().any(|own| own.service == replica.service);
+                let keeps_away = |service: &Service| service.rules.keep_from.iter().any(|own| own.service.name() == replica.service.name());
                 prop_assert!(before.services.get(other).is_some_and(keeps_away), "{replica} is kept away by {other}");
             }
         }

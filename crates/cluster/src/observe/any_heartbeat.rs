@@ -16,7 +16,7 @@ use crate::state::sample::{Sample, name, spec, time};
 static STATE: LazyLock<State> = LazyLock::new(|| {
     let mut state = Sample::with(&["n1"], &spec(&["n1", "n2"], &[("web", "a", 1)])).state;
     let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
-    let record = serde_json::from_value(serde_json::to_value(authority).unwrap()).unwrap();
+    let record = icefield_vault::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
     Arc::make_mut(&mut state.trust).authorities.push(record);
     state
 });

@@ -85,7 +85,7 @@ mod tests {
         spec.nodes.get_mut("n1").unwrap().address = Some("10.0.0.1".into());
         let mut sample = Sample::with(&[], &spec);
         let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
-        let record = serde_json::from_value(serde_json::to_value(authority).unwrap()).unwrap();
+        let record = icefield_vault::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
         Arc::make_mut(&mut sample.state.trust).authorities.push(record);
         let mut own_message = heartbeat(Vec::new());
         (own_message.api, own_message.address) = (Some(api.parse().unwrap()), address.parse().unwrap());
