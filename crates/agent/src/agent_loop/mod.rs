@@ -319,10 +319,11 @@ impl AgentLoop {
 
     /// Lets singletons run until `until`.
     fn extend_deadline(&mut self, until: Uptime) {
-        if self.runs.extend_deadline(until) {
-            let left = until - Uptime::now();
-            self.state.permit_singletons(self.now() + left.duration());
-        }
+        self.runs.extend_deadline(until);
+        // The servers renew the lease only while the node has singletons. One that started on the rest of an old lease would be
+        // killed before the next renewal, and a job would lose an attempt.
+        let left = until - Uptime::now();
+        self.state.permit_singletons(self.now() + left.duration() / 2);
     }
 
     /// Decides and carries out actions until none is due. Returns when to do so again.

@@ -219,16 +219,15 @@ impl Runs {
         });
     }
 
-    /// Lets singletons run until `until`. Returns false if they may already.
-    pub(super) fn extend_deadline(&mut self, until: Uptime) -> bool {
+    /// Lets singletons run until `until`.
+    pub(super) fn extend_deadline(&mut self, until: Uptime) {
         if until <= self.deadline {
-            return false;
+            return;
         }
         self.deadline = until;
         for run in self.runs.values() {
             run.extend_deadline(until);
         }
-        true
     }
 
     /// Notes on disk which replicas are healthy, for the next agent.

@@ -39,7 +39,7 @@ impl NodeState {
         self.replicas.insert(id, Replica::found(found, now));
     }
 
-    /// Allows singletons to run until `until`.
+    /// Allows singletons to start until `until`.
     pub(crate) fn permit_singletons(&mut self, until: Moment) {
         self.fence = self.fence.max(until);
     }

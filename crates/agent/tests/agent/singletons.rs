@@ -10,6 +10,7 @@ use crate::runner::tests;
 
 tests![
     a_singleton_starts_only_with_a_promise,
+    a_singleton_does_not_start_on_the_rest_of_an_old_lease,
     a_killed_agent_takes_its_singletons_along_in_time,
     an_agent_that_stands_still_takes_its_singletons_along_in_time,
     an_agent_that_is_cut_off_takes_its_singletons_along_in_time,
@@ -54,6 +55,21 @@ async fn a_singleton_starts_only_with_a_promise() {
     assert_eq!(report.message.as_deref(), Some("killed: a singleton, and its node could not renew its lease"));
     promise(&fixture);
     fixture.healthy("one/0").await;
+}
+
+/// The servers stop renewing the lease when a node has no singleton, as between two attempts of a job.
+async fn a_singleton_does_not_start_on_the_rest_of_an_old_lease() {
+    let fixture = Fixture::running().await;
+    promise(&fixture);
+    fixture.want(1, &[("one/0", &singleton())]);
+    fixture.healthy("one/0").await;
+    fixture.cluster.promise(None);
+    tokio::time::sleep(PROMISE * 2 / 3).await;
+    fixture.want(2, &[("two/0", &singleton())]);
+    tokio::time::sleep(PROMISE / 2).await;
+    promise(&fixture);
+    let report = fixture.report("two/0", |report| report.state == ReplicaState::Healthy).await;
+    assert_eq!(report.restarts, 0, "{report:?}");
 }
 
 async fn a_killed_agent_takes_its_singletons_along_in_time() {
