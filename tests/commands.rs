@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::common::{TestEnvironment, example, has_nix};
+use icefield_lab::require;
+
+use crate::common::{TestEnvironment, example};
 
 const FILE: &str = r#"
 cluster("c")
@@ -115,28 +117,6 @@ fn compile_leaves_other_peoples_files_alone() {
 }
 
 #[test]
-fn compiled_nix_parses_with_nix() {
-    let environment = TestEnvironment::new();
-    environment.ok([
-        "compile".as_ref(),
-        example("shop").as_os_str(),
-        "--target".as_ref(),
-        "nix".as_ref(),
-        "--out".as_ref(),
-        environment.path("out").as_os_str(),
-    ]);
-    let files = read(&environment.path("out"));
-    let nix: Vec<_> =
-        files.keys().filter(|path| path.ends_with(".nix")).map(|path| environment.path("out").join(path)).collect();
-    assert!(nix.len() > 8, "{nix:?}");
-    if !has_nix("compiled_nix_parses") {
-        return;
-    }
-    let parsed = std::process::Command::new("nix-instantiate").arg("--parse").args(&nix).output().unwrap();
-    assert!(parsed.status.success(), "{}", String::from_utf8_lossy(&parsed.stderr));
-}
-
-#[test]
 fn the_file_in_the_readme_is_valid() {
     let environment = TestEnvironment::new();
     let readme = fs::read_to_string(example("../README.md")).unwrap();
@@ -177,4 +157,28 @@ fn help_docs_and_completions_are_there() {
     }
     let committed = fs::read_to_string(&language).unwrap_or_default();
     assert!(committed == now, "docs/language.md is out of date; UPDATE_SCHEMAS=1 cargo test writes it");
+}
+
+mod system {
+    use super::*;
+
+    #[test]
+    fn compiled_nix_parses() {
+        require::program("nix");
+        let environment = TestEnvironment::new();
+        environment.ok([
+            "compile".as_ref(),
+            example("shop").as_os_str(),
+            "--target".as_ref(),
+            "nix".as_ref(),
+            "--out".as_ref(),
+            environment.path("out").as_os_str(),
+        ]);
+        let files = read(&environment.path("out"));
+        let nix: Vec<_> =
+            files.keys().filter(|path| path.ends_with(".nix")).map(|path| environment.path("out").join(path)).collect();
+        assert!(nix.len() > 8, "{nix:?}");
+        let parsed = std::process::Command::new("nix-instantiate").arg("--parse").args(&nix).output().unwrap();
+        assert!(parsed.status.success(), "{}", String::from_utf8_lossy(&parsed.stderr));
+    }
 }

@@ -13,7 +13,7 @@ use crate::common::{DevCluster, TestEnvironment, all_healthy, kill};
 fn declared(work: &str, more: &str) -> String {
     format!(
         r#"
-cluster("test")
+cluster("test", lease = "6s")
 for name in ["a", "b"]:
     node(name, cpu = 2, memory = "1GiB")
 move = job("move", run = exec(["sh", "-c", {work:?}]), cpu = "10m", memory = "16MiB", pause = "100ms"{more})
@@ -166,7 +166,7 @@ fn a_node_that_is_cut_off_never_runs_it_beside_another() {
 fn a_job_has_files_secrets_and_volumes_as_a_service_has() {
     let environment = TestEnvironment::new();
     let spec = r#"
-cluster("test")
+cluster("test", lease = "6s")
 for name in ["a", "b"]:
     node(name, cpu = 2, memory = "1GiB")
 namespace("team", cpu = 1)

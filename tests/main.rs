@@ -1,9 +1,9 @@
 //! End-to-end tests: the binary as a user runs it, with real processes that are killed and networks that are cut.
 //!
-//! They are one program, because each program takes long to link. So tests of different files run side by side. A test
-//! that takes all processors, or measures times that others would spoil, begins with `icefield_lab::sharing::alone()`.
+//! They are one program, because each program takes long to link. The modules of this directory are the main paths, which
+//! `./test` runs; [`system`] and [`platforms`] are the other tiers.
 
-#![allow(clippy::print_stderr, reason = "a failed test tells what it saw, a skipped one that it was")]
+#![allow(clippy::print_stderr, reason = "a failed test tells what it saw")]
 
 mod common;
 #[path = "../crates/agent/tests/agent/control_group.rs"]
@@ -13,66 +13,28 @@ mod systemd;
 
 mod addons;
 mod applying;
-mod autoscaling;
 mod bad_input;
-mod bases;
-mod builders;
-mod cache;
-mod clouds;
 mod commands;
-mod compose;
-mod containers;
 mod daily;
 mod data_formats;
 mod declarations;
 mod dev;
 mod discovery;
 mod drains;
-mod drivers;
-mod elsewhere;
-mod faults;
-mod gateway;
-mod heartbeats;
-mod images;
-mod insiders;
 mod jobs;
-mod log_sinks;
 mod logs;
-mod machine;
-mod mesh;
 mod namespaces;
-mod nix;
-mod nix_strangers;
-mod observe;
 mod packages;
-mod peers;
 mod placing;
-mod pools;
-mod push;
-mod quantum;
+mod platforms;
 mod reach;
-mod replacing;
-mod rollouts;
 mod secrets;
 mod secure;
-mod silence;
-mod sizes;
-mod strangers;
-mod time;
-mod trouble;
-mod trust;
-mod units;
-mod users;
-mod volume_moves;
+mod system;
 mod volumes;
 
 use std::fs;
 use std::path::Path;
-
-/// The agent's tests, which share two of their files with these, call their function for skipped tests by this path.
-mod runner {
-    pub(crate) use crate::common::skip;
-}
 
 /// Nobody would notice a file that is not a module: its tests would just never run.
 #[test]

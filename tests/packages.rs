@@ -5,12 +5,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 
+use icefield_lab::require;
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{DevCluster, TestEnvironment, all_healthy, get, skip};
+use crate::common::{DevCluster, TestEnvironment, all_healthy, get};
 
 /// A service on every node. Its program is in a folder beside the file.
 const FILE: &str = r#"
@@ -138,10 +138,8 @@ socketserver.TCPServer(address, Notes).serve_forever()
 ";
 
 #[test]
-fn a_dev_cluster_follows_the_files_of_a_program_with_python() {
-    if !Command::new("python3").arg("--version").output().is_ok_and(|output| output.status.success()) {
-        return skip("a_dev_cluster_follows_the_files_of_a_program: there is no Python");
-    }
+fn a_dev_cluster_follows_the_files_of_a_program() {
+    require::program("python3");
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", NOTES);
     environment.write("app/app.py", APP);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use icefield_lab::require;
 use serde_json::Value;
 
 use super::secure::{SecureCluster, wait_for};
@@ -285,7 +286,8 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     node.await_nothing_left();
     node.apply(&["-D", "run=failing"]);
     let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
-    if subject.has_limits && rustix::process::geteuid().is_root() {
+    if subject.has_limits {
+        require::root();
         // systemd learns the reason only from control groups of version 2.
         let knows_reason = node.machine.is_none() || Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
         let reason = format!("out of memory (limit {memory}MiB)");

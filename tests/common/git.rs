@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use icefield_lab::require;
+
 use super::{DevCluster, Outcome, TestEnvironment};
 
 /// The settings of Nix for the tests' derivations, which use the machine's own programs.
@@ -22,6 +24,7 @@ pub(crate) struct Pusher {
 impl Pusher {
     /// Creates the key and the repository, both named after the person.
     pub(crate) fn new(environment: &TestEnvironment, name: &str) -> Self {
+        require::programs(&["git", "ssh", "bwrap", "slirp4netns"]);
         let pusher = Self { folder: environment.path(name), key: environment.path(&format!("{name}.key")), port: 0 };
         fs::create_dir_all(&pusher.folder).unwrap();
         assert!(

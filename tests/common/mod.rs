@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use icefield_lab::sharing;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -52,9 +51,8 @@ impl From<Output> for Outcome {
 }
 
 impl TestEnvironment {
-    /// Creates the folders. The test runs beside others, unless it has called [`sharing::alone`] before.
+    /// Creates the directories.
     pub(crate) fn new() -> Self {
-        sharing::shared();
         let folder = tempfile::tempdir().unwrap();
         // An agent that runs as root starts services as other users, who must be able to reach their folders.
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o711)).unwrap();
@@ -124,19 +122,9 @@ impl TestEnvironment {
     }
 }
 
-/// Reports that a test is skipped, and why. The reason begins with the test's name.
-pub(crate) fn skip(reason: &str) {
-    eprintln!("SKIPPED {reason}");
-}
-
-/// True if Nix is installed. Otherwise the test is skipped, or fails if the environment requires Nix.
-pub(crate) fn has_nix(test: &str) -> bool {
-    let has_it = Command::new("nix").arg("--version").output().is_ok_and(|output| output.status.success());
-    if !has_it {
-        assert!(std::env::var_os("ICEFIELD_REQUIRE_NIX").is_none_or(|value| value != "1"), "{test}: there is no Nix");
-        skip(&format!("{test}: there is no Nix"));
-    }
-    has_it
+/// Sleeps between two polls of a wait that began at `start`. Most polls start a process, and must leave the CPUs to the cluster.
+fn back_off(start: Instant) {
+    std::thread::sleep((start.elapsed() / 4).clamp(Duration::from_millis(50), Duration::from_millis(300)));
 }
 
 /// Returns the path of a file or folder in `examples`.
@@ -215,7 +203,7 @@ impl<'a> DevCluster<'a> {
                     return last;
                 }
             }
-            std::thread::sleep(Duration::from_millis(50));
+            back_off(start);
         }
         panic!("waited in vain until {what}: {last:#}");
     }
@@ -310,20 +298,23 @@ pub(crate) fn request_with(url: &str, method: &str, more: &str, body: &str) -> (
     (code, answer.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.to_owned()))
 }
 
-/// Finds a program. Without it, reports that the running test is skipped.
-pub(crate) fn program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|folder| folder.join(name)).find(|path| path.is_file());
-    if found.is_none() {
-        skip(&format!("{}: {name} is missing", std::thread::current().name().unwrap_or_default()));
-    }
-    found
-}
-
 /// Runs a command, expects success, and returns its output.
 pub(crate) fn output(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
     assert!(output.status.success(), "{command:?}: {out}{errors}");
     out
+}
+
+/// Asserts that `text` contains each of `parts`.
+#[track_caller]
+pub(crate) fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+}
+
+/// Returns a JSON string, or `""` for any other value.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }

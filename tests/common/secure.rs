@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring};
@@ -29,6 +29,19 @@ pub(crate) struct SecureCluster {
 
 const NODE_PORTS: u32 = 100;
 
+/// Returns the first of [`NODE_PORTS`] ports that no other cluster in this network namespace gets while this process runs.
+fn claim_node_ports() -> u32 {
+    // All ranges are below the kernel's ephemeral ports.
+    for first in (21_000..32_000).step_by(NODE_PORTS as usize) {
+        let name = unix::SocketAddr::from_abstract_name(format!("icefield-test-ports-{first}")).unwrap();
+        if let Ok(claim) = UnixDatagram::bind_addr(&name) {
+            std::mem::forget(claim);
+            return first;
+        }
+    }
+    panic!("all port ranges are taken");
+}
+
 impl SecureCluster {
     /// Starts a cluster with one server, "s1". The user of this environment is logged in as its first admin.
     pub(crate) fn start() -> Self {
@@ -37,9 +50,7 @@ impl SecureCluster {
 
     /// Like [`start`](Self::start), with the servers at another address of this machine.
     pub(crate) fn start_at(host: Ipv4Addr) -> Self {
-        static STARTED: AtomicU32 = AtomicU32::new(0);
-        // All ranges are below the ports that the kernel hands out.
-        let first_node_port = 21_000 + (std::process::id() * 37 + STARTED.fetch_add(1, Relaxed)) % 110 * NODE_PORTS;
+        let first_node_port = claim_node_ports();
         let (processes, ports) = Default::default();
         let mut cluster = Self { environment: TestEnvironment::new(), processes, ports, host, first_node_port };
         cluster.server("s1", &["--new-cluster"]);
@@ -274,7 +285,7 @@ impl SecureCluster {
                 return answer;
             }
             assert!(start.elapsed() < PATIENCE, "waited in vain until {what}: {outcome:#?}");
-            std::thread::sleep(Duration::from_millis(50));
+            super::back_off(start);
         }
     }
 }
@@ -307,7 +318,7 @@ pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < PATIENCE, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        super::back_off(start);
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use icefield_lab::require;
 use serde_json::{Value, json};
 
 use crate::common::{DevCluster, PATIENCE, TestEnvironment, all_healthy, example, get, kill, replicas, request};
 
 #[test]
-fn hello_serves_and_heals_with_python() {
+fn hello_serves_and_heals() {
+    require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = DevCluster::start(&environment, &example("hello"), None);
     let status = cluster.status();
@@ -44,7 +46,8 @@ fn hello_serves_and_heals_with_python() {
 }
 
 #[test]
-fn shop_takes_an_order_through_all_its_programs_with_python() {
+fn shop_takes_an_order_through_all_its_programs() {
+    require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = DevCluster::start(&environment, &example("shop"), None);
     let status = cluster.status();

@@ -109,9 +109,17 @@ mod tests {
         assert!(read_own(&home.path().join("link")).is_err());
         fs::set_permissions(&path, Permissions::from_mode(0o666)).unwrap();
         assert_eq!(read_own(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
-        // Only root can give files away.
-        if geteuid().is_root() {
-            fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+    }
+
+    mod system {
+        use super::*;
+
+        #[test]
+        fn what_belongs_to_another_user_is_not_read() {
+            icefield_lab::require::root();
+            let home = tempfile::tempdir().unwrap();
+            let path = home.path().join("file");
+            fs::write(&path, "x").unwrap();
             chown(&path, Some(65_534), None).unwrap();
             assert_eq!(read_own(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
             chown(home.path(), Some(65_534), None).unwrap();

@@ -24,7 +24,7 @@ struct Source {
 fn sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
     let mut sources = Vec::new();
-    let mut folders: Vec<PathBuf> = ["addons", "crates", "tests"].map(|folder| root.join(folder)).into();
+    let mut folders: Vec<PathBuf> = ["addons", "crates", "testing", "tests"].map(|folder| root.join(folder)).into();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
@@ -97,9 +97,7 @@ fn no_core_crate_depends_on_an_addon() {
     let is_in =
         |directory, path: &Value| path.as_str().is_some_and(|path| Path::new(path).starts_with(root.join(directory)));
     let packages = metadata["packages"].as_array().unwrap().iter();
-    let core: Vec<&Value> = packages
-        .filter(|package| is_in("crates", &package["manifest_path"]) && package["name"] != "icefield-bench")
-        .collect();
+    let core: Vec<&Value> = packages.filter(|package| is_in("crates", &package["manifest_path"])).collect();
     assert!(!core.is_empty());
     for package in core {
         // These include the dependencies of tests and build scripts.

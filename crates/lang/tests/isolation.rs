@@ -76,7 +76,9 @@ fn request(folder: &Path, limits: Limits) -> Request {
 }
 
 fn in_folder(folder: &Path) -> Evaluation {
-    evaluate_isolated(worker(), &request(folder, Limits::default()))
+    // On a busy machine, the default timeout could come before the limit under test.
+    let limits = Limits { time: Duration::from_secs(300), ..Limits::default() };
+    evaluate_isolated(worker(), &request(folder, limits))
 }
 
 fn folder_with(text: impl AsRef<[u8]>) -> TempDir {

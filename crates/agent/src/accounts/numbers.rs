@@ -167,18 +167,20 @@ mod tests {
         assert!(start("c").unwrap_err().contains("all users for services are taken"));
     }
 
-    #[test]
-    fn without_the_record_numbers_that_own_something_are_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
-        let number = of(&mut Numbers::open(&home), "db").unwrap();
-        let volume = home.volumes().join("db-0/data");
-        fs::create_dir_all(&volume).unwrap();
-        if std::os::unix::fs::chown(&volume, Some(number), None).is_err() {
-            // Only root can change the owner of a file.
-            return;
+    mod system {
+        use super::*;
+
+        #[test]
+        fn without_the_record_numbers_that_own_something_are_left_alone() {
+            icefield_lab::require::root();
+            let folder = tempfile::tempdir().unwrap();
+            let home = Home::new(folder.path());
+            let number = of(&mut Numbers::open(&home), "db").unwrap();
+            let volume = home.volumes().join("db-0/data");
+            fs::create_dir_all(&volume).unwrap();
+            std::os::unix::fs::chown(&volume, Some(number), None).unwrap();
+            fs::write(home.users(), "junk").unwrap();
+            assert_ne!(of(&mut Numbers::open(&home), "db"), Ok(number));
         }
-        fs::write(home.users(), "junk").unwrap();
-        assert_ne!(of(&mut Numbers::open(&home), "db"), Ok(number));
     }
 }

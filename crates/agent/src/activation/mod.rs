@@ -15,8 +15,6 @@ mod attempt;
 mod clock;
 mod closure;
 mod host;
-#[cfg(test)]
-mod host_tests;
 mod keeper;
 mod orphans;
 mod step;

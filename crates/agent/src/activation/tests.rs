@@ -1,5 +1,7 @@
 //! Tests the state machine with a model of a machine, whose commands fail, hang and are interrupted.
 
+mod system;
+
 use std::collections::BTreeSet;
 
 use icefield_plan::{GenerationNumber, PlannedSystem};

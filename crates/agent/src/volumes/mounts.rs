@@ -260,35 +260,35 @@ mod tests {
         assert_eq!(called.lines().collect::<Vec<_>>(), ["rbd map --exclusive data/db", "rbd unmap data/db"]);
     }
 
-    #[tokio::test]
-    async fn mounts_once_and_unmounts_again_as_root() {
-        let folder = tempfile::tempdir().unwrap();
-        let mounter = programs(folder.path(), &["mount", "umount", "mount.nfs", "rbd"]);
-        let targets = ["a b", "c"].map(|name| folder.path().join(name));
-        targets.iter().for_each(|target| std::fs::create_dir(target).unwrap());
-        std::fs::write(folder.path().join("export/file"), "kept").unwrap();
-        let mounts = [nfs(&targets[0]), rbd(&targets[1])];
-        if let Err(error) = mounter.mount(&mounts).await {
-            // A container may not be allowed to mount anything.
-            let error = error.to_string();
-            assert!(error.contains("permission denied") || error.contains("must be superuser"), "{error}");
-            return;
+    mod system {
+        use super::*;
+
+        #[tokio::test]
+        async fn mounts_once_and_unmounts_again() {
+            icefield_lab::require::root();
+            let folder = tempfile::tempdir().unwrap();
+            let mounter = programs(folder.path(), &["mount", "umount", "mount.nfs", "rbd"]);
+            let targets = ["a b", "c"].map(|name| folder.path().join(name));
+            targets.iter().for_each(|target| std::fs::create_dir(target).unwrap());
+            std::fs::write(folder.path().join("export/file"), "kept").unwrap();
+            let mounts = [nfs(&targets[0]), rbd(&targets[1])];
+            mounter.mount(&mounts).await.unwrap();
+            mounter.mount(&mounts).await.unwrap();
+            assert!(targets.iter().all(|target| target.join("file").exists() && is_mounted(target)));
+            assert!(mounter.unmount(&mounts).await.is_empty());
+            assert!(mounter.unmount(&mounts).await.is_empty());
+            assert!(targets.iter().all(|target| !target.join("file").exists() && !is_mounted(target)));
+            let called = std::fs::read_to_string(folder.path().join("called")).unwrap();
+            let [first, second] = targets.map(|target| target.display().to_string());
+            let expected = [
+                format!("mount -t nfs -o hard,nosuid,nodev 10.0.0.5:/export/db {first}"),
+                "rbd map --exclusive data/db".into(),
+                format!("mount -t xfs -o nosuid,nodev /dev/rbd/data/db {second}"),
+                format!("umount {first}"),
+                format!("umount {second}"),
+                "rbd unmap data/db".into(),
+            ];
+            assert_eq!(called.lines().collect::<Vec<_>>(), expected);
         }
-        mounter.mount(&mounts).await.unwrap();
-        assert!(targets.iter().all(|target| target.join("file").exists() && is_mounted(target)));
-        assert!(mounter.unmount(&mounts).await.is_empty());
-        assert!(mounter.unmount(&mounts).await.is_empty());
-        assert!(targets.iter().all(|target| !target.join("file").exists() && !is_mounted(target)));
-        let called = std::fs::read_to_string(folder.path().join("called")).unwrap();
-        let [first, second] = targets.map(|target| target.display().to_string());
-        let expected = [
-            format!("mount -t nfs -o hard,nosuid,nodev 10.0.0.5:/export/db {first}"),
-            "rbd map --exclusive data/db".into(),
-            format!("mount -t xfs -o nosuid,nodev /dev/rbd/data/db {second}"),
-            format!("umount {first}"),
-            format!("umount {second}"),
-            "rbd unmap data/db".into(),
-        ];
-        assert_eq!(called.lines().collect::<Vec<_>>(), expected);
     }
 }

@@ -166,11 +166,9 @@ fn is_of_folder(found: &Stat, owner: u32) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+mod system {
     use std::fs;
     use std::os::unix::fs::{chown, symlink};
-
-    use rustix::process::geteuid;
 
     use super::*;
 
@@ -183,10 +181,8 @@ mod tests {
     }
 
     #[test]
-    fn all_in_it_changes_hands_and_nothing_else_as_root() {
-        if !geteuid().is_root() {
-            return;
-        }
+    fn all_in_it_changes_hands_and_nothing_else() {
+        icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
         fs::create_dir_all(at("volume/a/b")).unwrap();
@@ -209,10 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_one_is_finished_and_a_finished_one_is_left_alone_as_root() {
-        if !geteuid().is_root() {
-            return;
-        }
+    fn an_interrupted_one_is_finished_and_a_finished_one_is_left_alone() {
+        icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
         fs::create_dir_all(at("volume/done")).unwrap();
@@ -226,10 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn what_root_has_written_meanwhile_is_handed_over_as_root() {
-        if !geteuid().is_root() {
-            return;
-        }
+    fn what_root_has_written_meanwhile_is_handed_over() {
+        icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let volume = root.path().join("volume");
         fs::create_dir(&volume).unwrap();
@@ -244,10 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_handed_over_is_named_as_root() {
-        if !geteuid().is_root() {
-            return;
-        }
+    fn what_cannot_be_handed_over_is_named() {
+        icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let error = change_owner(&root.path().join("none"), &account(1)).unwrap_err().to_string();
         assert!(error.contains("/none cannot be handed over to the service's user: No such file"), "{error}");

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use icefield_agent::{Shutdown, kill_all};
-use icefield_api::{ReplicaReport, ReplicaState};
+use icefield_api::ReplicaState;
 
 use crate::fixture::{Fixture, check, exec, number_in, runs, sh, signal, until};
-use crate::runner::{skip, tests};
+use crate::runner::tests;
 
 tests![
-    a_replica_goes_on_under_its_name_with_a_namespace,
     a_killed_agent_leaves_its_replicas_running,
     an_upgrade_restarts_nothing_and_keeps_health,
     an_end_without_an_agent_is_told_later,
@@ -106,42 +105,15 @@ async fn a_killed_supervisor_takes_its_program_along() {
 async fn a_pulled_plug_leaves_nothing() {
     let mut fixture = Fixture::running().await;
     let child = fixture.path("child");
-    let unit = sh(&format!("trap '' TERM; setsid sleep 1000 & echo $$! > {}; wait", child.display()));
+    let unit = sh(&format!("trap '' TERM; sleep 1000 & echo $$! > {}; wait", child.display()));
     fixture.want(1, &[("web/0", &unit), ("web/1", &exec(&["sleep", "1000"]))]);
     let pids = [fixture.healthy("web/0").await, fixture.healthy("web/1").await];
     let child = number_in(&child).await;
-    let limited = fixture.cluster.heartbeat(|_| true).await.message.is_none();
     fixture.lose_agent();
     assert_eq!(kill_all(&fixture.data()).unwrap(), 2);
     assert!(pids.iter().all(|pid| !runs(*pid)));
-    // The child has left the session, so only a control group shows that it belongs to the replica.
-    if limited {
-        assert!(!runs(child));
-    } else {
-        skip("a_pulled_plug_leaves_nothing, for what has left its session: there are no control groups");
-        signal(child, "KILL");
-    }
+    until("the child has exited", || !runs(child)).await;
     assert_eq!(kill_all(&fixture.data()).unwrap(), 0, "nothing is left to kill");
     fixture.start().await;
     fixture.healthy("web/0").await;
-}
-
-async fn a_replica_goes_on_under_its_name_with_a_namespace() {
-    let mut fixture = Fixture::running().await;
-    let unit = sh("echo started; exec sleep 1000");
-    fixture.want(1, &[("web/0", &unit)]);
-    let pid = fixture.healthy("web/0").await;
-    fixture.want(2, &[("shop/web/0", &unit)]);
-    assert_eq!(fixture.healthy("shop/web/0").await, pid, "its process runs on");
-    fixture.shut_down(Shutdown::Leave).await;
-    fixture.start().await;
-    assert_eq!(fixture.healthy("shop/web/0").await, pid, "the next agent knows the new name");
-    let log = std::fs::read_to_string(fixture.data().join("replicas/shop.web-0/log")).unwrap();
-    assert_eq!(log, "started\n");
-    // A service without a namespace needs the folder that the process still uses, so that one is started anew.
-    fixture.want(3, &[("shop/web/0", &unit), ("web/0", &unit)]);
-    fixture.healthy("web/0").await;
-    let is_new = |report: &ReplicaReport| report.state == ReplicaState::Healthy && report.pid != Some(pid);
-    fixture.report("shop/web/0", is_new).await;
-    assert!(!runs(pid));
 }

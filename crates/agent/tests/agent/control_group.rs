@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use icefield_lab::require;
+
 /// A control group in every hierarchy. Dropping this kills its processes and removes it.
 pub(crate) struct ControlGroup(String);
 
@@ -16,19 +18,10 @@ for root in /sys/fs/cgroup /sys/fs/cgroup/*; do
 done 2>/dev/null
 "#;
 
-/// Returns the program of systemd. If there is none, or if this user cannot start it, reports that the test is skipped and returns
-/// `None`.
-pub(crate) fn manager(test: &str) -> Option<&'static str> {
-    let programs = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
-    let Some(program) = programs.into_iter().find(|path| Path::new(path).exists()) else {
-        crate::runner::skip(&format!("{test}: there is no systemd"));
-        return None;
-    };
-    if !rustix::process::geteuid().is_root() {
-        crate::runner::skip(&format!("{test}: only root can start a systemd with control groups of its own"));
-        return None;
-    }
-    Some(program)
+/// Returns the path of systemd, which only root can start with its own cgroups.
+pub(crate) fn manager() -> PathBuf {
+    require::root();
+    require::program("/lib/systemd/systemd")
 }
 
 impl ControlGroup {

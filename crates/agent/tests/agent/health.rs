@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use icefield_api::ReplicaState;
+use icefield_lab::require;
 use icefield_spec::{Health, Millis, Port, Probe};
 
 use crate::fixture::{Fixture, check, exec, free_port, name, number_in, runs, sh, until};
-use crate::runner::{skip, tests};
+use crate::runner::tests;
 
 tests![
     a_check_decides_over_healthy,
@@ -66,9 +67,7 @@ async fn a_replica_that_never_is_healthy_is_restarted() {
 }
 
 async fn a_web_server_is_asked_over_http() {
-    if std::process::Command::new("python3").arg("--version").output().is_err() {
-        return skip("a_web_server_is_asked_over_http needs python3");
-    }
+    require::program("python3");
     let fixture = Fixture::running().await;
     let free = free_port();
     let mut unit = exec(&["python3", "-m", "http.server", "$PORT_HTTP", "--bind", "$ICEFIELD_ADDRESS"]);

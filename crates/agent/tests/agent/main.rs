@@ -12,19 +12,16 @@ mod health;
 mod http;
 mod jobs;
 mod life;
-mod limits;
 mod logs;
 mod plans;
 mod ports;
 mod runner;
 mod singletons;
 mod stand_in;
-mod surroundings;
+mod system;
 mod systemd;
 mod taking_up;
 mod templates;
-mod units;
-mod users;
 mod volumes;
 
 use std::process::ExitCode;
@@ -55,16 +52,16 @@ fn main() -> ExitCode {
                 bad_records::TESTS,
                 health::TESTS,
                 logs::TESTS,
-                limits::TESTS,
+                system::limits::TESTS,
                 singletons::TESTS,
                 jobs::TESTS,
                 volumes::TESTS,
-                users::TESTS,
-                surroundings::TESTS,
+                system::users::TESTS,
+                system::surroundings::TESTS,
                 templates::TESTS,
                 taking_up::TESTS,
-                units::programs::TESTS,
-                units::trees::TESTS,
+                system::units::programs::TESTS,
+                system::units::trees::TESTS,
             ];
             runner::run(&all.concat())
         }

@@ -31,10 +31,3 @@ pub(crate) fn run(tests: &[Test]) -> ExitCode {
     let tests = tests.iter().map(trial).collect();
     libtest_mimic::run(&arguments, tests).exit_code()
 }
-
-/// Reports in the test results that a test cannot run here.
-pub(crate) fn skip(why: &str) {
-    use std::io::Write as _;
-    // An error means that nobody reads the results.
-    let _ = writeln!(std::io::stdout().lock(), "SKIPPED: {why}");
-}

@@ -27,10 +27,9 @@ pub(crate) struct Systemd {
 }
 
 impl Systemd {
-    /// Starts a manager. If there is no systemd, or if this user cannot start it, reports that the test is skipped and returns
-    /// `None`.
-    pub(crate) fn start(test: &str) -> Option<Self> {
-        let program = manager(test)?;
+    /// Starts a manager.
+    pub(crate) fn start() -> Self {
+        let program = manager();
         let folder = tempfile::tempdir().unwrap();
         let (run, own) = (folder.path().join("run"), folder.path().join("own"));
         fs::create_dir_all(run.join("systemd/user")).unwrap();
@@ -56,7 +55,7 @@ impl Systemd {
             assert!(begun.elapsed() < Duration::from_secs(30), "systemd does not come up: {log}");
             std::thread::sleep(Duration::from_millis(50));
         }
-        Some(systemd)
+        systemd
     }
 
     pub(crate) fn config(&self) -> SystemdConfig {

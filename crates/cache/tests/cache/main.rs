@@ -1,6 +1,4 @@
-//! Tests of the cache through its clients: the real Nix, if it is installed, and clients that do what Nix never would.
-
-#![allow(clippy::print_stderr, reason = "a skipped test says so")]
+//! Tests of the cache through its clients: the real Nix, and clients that do what Nix never would.
 
 mod damage;
 mod exchanging;
@@ -10,5 +8,5 @@ mod http2;
 mod nix;
 mod serving;
 mod slow;
+mod system;
 mod upload;
-mod with_nix;

@@ -3,7 +3,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use icefield_cache::{Nix, NixStore, StoreDir, StorePath};
-use icefield_lab::write_script;
+use icefield_lab::{require, write_script};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -25,15 +25,9 @@ in make "top" "mkdir $out; echo ${b} > $out/x; i=0; while [ $i -lt 40000 ]; do e
 "#;
 
 impl RealNix {
-    /// Builds the paths, or returns `None` and prints that the test is skipped if there is no Nix. `./test` does not
-    /// allow that where Nix is installed.
-    pub(crate) async fn find(test: &str) -> Option<Self> {
-        if Command::new("nix").arg("--version").stdout(Stdio::null()).status().await.is_err() {
-            let required = std::env::var_os("ICEFIELD_REQUIRE_NIX").is_some_and(|value| value == "1");
-            assert!(!required, "{test}: nix is not there, and ICEFIELD_REQUIRE_NIX=1");
-            eprintln!("{test}: skipped, nix is not there");
-            return None;
-        }
+    /// Builds the paths.
+    pub(crate) async fn find() -> Self {
+        require::program("nix");
         let home = tempfile::tempdir().unwrap();
         for name in ["store", "home", "etc"] {
             std::fs::create_dir(home.path().join(name)).unwrap();
@@ -43,7 +37,7 @@ impl RealNix {
         let built = build.args(["--no-out-link", "--expr", EXPRESSION]).output().await.unwrap();
         assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
         nix.top = nix.dir().path(String::from_utf8(built.stdout).unwrap().trim()).unwrap();
-        Some(nix)
+        nix
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

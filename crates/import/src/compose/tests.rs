@@ -38,7 +38,7 @@ fn code(declaration: &str) -> String {
 
 #[test]
 fn the_ten_projects_have_these_declarations() {
-    let projects = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compose")).unwrap();
+    let projects = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/system/compose")).unwrap();
     for project in projects.map(Result::unwrap) {
         let (name, files) = (project.file_name().into_string().unwrap(), FixtureFolder(project.path()));
         let declaration = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().declaration;

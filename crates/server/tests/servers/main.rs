@@ -2,7 +2,6 @@
 
 mod api;
 mod damage;
-mod full_disk;
 mod group;
 mod harness;
 mod heartbeats;
@@ -10,4 +9,5 @@ mod load;
 mod membership;
 mod relay;
 mod start;
+mod system;
 mod truth;

@@ -1,0 +1,4 @@
+//! Tests with the real Nix.
+
+mod nix_evaluates;
+mod nix_values;

@@ -1,0 +1,30 @@
+//! Tests the messages for typical mistakes. Each file in `mistakes/` has its snapshot beside it.
+
+use std::path::Path;
+
+use crate::common::{rendered, run};
+
+#[test]
+fn each_mistake_is_explained() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mistakes");
+    let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "star"));
+    files.sort();
+    assert!(files.len() >= 35, "only {} files", files.len());
+
+    let mut settings = insta::Settings::clone_current();
+    settings.set_snapshot_path(&folder);
+    settings.set_prepend_module_to_snapshot(false);
+    settings.set_omit_expression(true);
+    for path in files {
+        let text = std::fs::read_to_string(&path).unwrap();
+        let vars: Vec<(&str, &str)> =
+            text.lines().filter_map(|line| line.strip_prefix("# given: ")?.split_once('=')).collect();
+        // The worker has a large stack, too: without optimisation, the deepest recursion needs more than a test's.
+        let thread = std::thread::Builder::new().stack_size(64 << 20);
+        let evaluation =
+            std::thread::scope(|scope| thread.spawn_scoped(scope, || run(&text, &vars)).unwrap().join().unwrap());
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        settings.bind(|| insta::assert_snapshot!(name, rendered(&evaluation)));
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of reading and validating specs.
+
+mod any_input;
+mod schema;
+mod validate;

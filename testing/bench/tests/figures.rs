@@ -1,0 +1,86 @@
+//! Figures that double as tests: `icefield-bench` runs them on the real binary. Only behaviour counts here, not speed or memory.
+
+use std::process::Command;
+
+use icefield_lab::require;
+use serde_json::Value;
+
+/// Runs a subcommand of `icefield-bench` and returns the figure, even if it misses a goal.
+fn measure(arguments: &[&str]) -> Value {
+    // While the disk writes what was just built, a server can wait seconds for its log.
+    assert!(Command::new("sync").status().unwrap().success());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_icefield-bench"));
+    if arguments[0] == "abuse" {
+        // The real clients repeat nothing, so any stall of the disk would count as harm by the attackers.
+        command.env("TMPDIR", "/dev/shm");
+    }
+    let output = command.args(arguments).arg("--json").output().unwrap();
+    let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    serde_json::from_str(&out).unwrap_or_else(|reason| panic!("{reason}: {}\n{error}\n{out}", output.status))
+}
+
+/// Runs a smaller version of the figure `abuse`: attackers must not harm servers or real clients.
+#[test]
+fn strangers_harm_nobody() {
+    let figure = measure(&["abuse", "--requests", "1000", "--seed", "7"]);
+    let missed = figure["missed"].as_array().unwrap();
+    assert!(missed.iter().all(|goal| goal.as_str().unwrap().ends_with("memory_after_mib")), "{figure:#}");
+    for kind in ["status", "notes", "heartbeats"] {
+        let stats = &figure["clients"][kind];
+        assert!(stats["requests"].as_u64().unwrap() > 0 && stats["failed"] == 0, "{kind}: {figure:#}");
+    }
+}
+
+/// Kills agents and cuts the power of machines while their nodes change from one system to another.
+#[test]
+fn whatever_is_killed_the_old_or_the_new_system_is_there_as_a_whole() {
+    require::program("nix");
+    let figure = measure(&["activation-kill", "--kills", "12", "--seed", "7"]);
+    assert_eq!(figure["broken"], Value::Array(Vec::new()), "{figure:#}");
+    assert!(
+        figure["kills"].as_u64() >= Some(12) && figure["by_step"].as_object().is_some_and(|steps| steps.len() >= 5),
+        "{figure:#}"
+    );
+}
+
+/// Runs the short version of an operator's day, which takes some minutes.
+#[test]
+fn a_day_of_operations_loses_nothing() {
+    require::root();
+    require::programs(&["ip", "nft"]);
+    let day = measure(&["day", "--short"]);
+    assert_eq!((&day["met"], &day["failed_without_excuse"]), (&true.into(), &0.into()), "{day:#}");
+    assert!(day["calls"]["calls"].as_u64() > Some(0) && day["counted"].as_u64() > Some(0), "{day:#}");
+}
+
+#[test]
+fn error_bounds_contain_the_true_time() {
+    require::program("chronyd");
+    let figure = measure(&["time", "--only", "bounds", "--samples", "1000"]);
+    let scenarios = figure["bounds"].as_array().unwrap();
+    assert!(scenarios.iter().all(|scenario| scenario["outside"] == 0), "{figure:#}");
+    // The bounds are tight, too. In the later scenarios the true error is so small that scheduling delays decide their width.
+    assert!(scenarios[..3].iter().all(|scenario| scenario["closest"].as_f64() > Some(0.2)), "{figure:#}");
+}
+
+#[test]
+fn a_state_that_is_split_over_processes_gives_equal_results() {
+    let figure = measure(&["quantum", "--only", "split", "--qubits", "12", "--runs", "1"]);
+    let runs = figure["split"].as_array().unwrap();
+    assert!(runs.len() == 6 && runs.iter().all(|run| run["equal"] == true), "{figure:#}");
+}
+
+/// This depends on sub-second windows, and needs a quiet machine.
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_cut_cable_is_told_from_a_stalled_agent() {
+        require::root();
+        require::programs(&["ip", "nft"]);
+        let figure = measure(&["failover", "--cuts", "3", "--stalls", "5"]);
+        assert!(figure["false_alarms"] == 0 && figure["disturbed_by_stalls"] == 0, "{figure:#}");
+        // A short cut may end before the witnesses have been asked, but not all three do.
+        assert!(figure["taken_back"].as_u64() > Some(0), "{figure:#}");
+    }
+}

@@ -1,0 +1,38 @@
+//! Machines for tests and measurements, made of Linux namespaces. Each has its own address and processes, and can lose
+//! its network or its power. Needs root, and the programs `ip` and `unshare`.
+//!
+//! - [`Hosts`] is the machines' network: one bridge, with a cable to each host.
+//! - [`Machine`] is a host that is switched on; a [`Program`] runs on it.
+//! - [`resolver`] looks up the addresses of services, as a client of the cluster does.
+//! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
+//! - [`write_script`] writes programs that tests put in the place of real ones.
+//! - [`TestImage`] and [`TestRegistry`] supply containers; [`TestKernel`] and [`write_busybox_root`] supply microVMs.
+//! - [`firecracker_main`] stands in for Firecracker where there is no KVM.
+//! - [`time`] has a real chrony, and sources of time with known errors; [`gates`] runs a gate schedule in a guest.
+//! - [`require`] fails a test that lacks root or a program.
+//!
+//! This crate knows nothing of clusters.
+
+mod busybox;
+mod firecracker;
+pub mod gates;
+mod guests;
+mod hosts;
+mod images;
+mod machine;
+mod ports;
+pub mod require;
+pub mod resolver;
+mod script;
+pub mod time;
+
+pub use firecracker::firecracker_main;
+pub use guests::{TestKernel, write_busybox_root};
+pub use hosts::Hosts;
+pub use images::{TestImage, TestRegistry};
+pub use machine::{Machine, Program};
+pub use ports::reserve_port;
+pub use script::write_script;
+
+/// A stand-in for NixOS that builds images, for `nixpkgs =` of a base.
+pub const NIXOS_WITH_IMAGES: &str = include_str!("nixos_with_images.nix");

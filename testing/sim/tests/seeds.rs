@@ -1,0 +1,116 @@
+//! Runs fixed and fresh seeds, and checks that runs with a planted fault fail.
+
+use std::ops::Range;
+use std::thread::available_parallelism;
+
+use icefield_sim::warnings::{self, Reaction, Scenario};
+use icefield_sim::{Outcome, Setup, Tally, run};
+
+fn threads() -> usize {
+    available_parallelism().map_or(1, usize::from)
+}
+
+#[expect(clippy::print_stdout, reason = "the log of a run shows what it has covered")]
+fn assert_invariants_hold(seeds: Range<u64>) {
+    let tally = Tally::of(seeds.clone(), Setup::default(), threads());
+    let hours = tally.virtual_ms as f64 / 3_600e3;
+    println!("seeds {seeds:?}: {hours:.1} virtual hours, {} commits, {:?}", tally.commits, tally.faults);
+    assert_eq!(tally.seeds, seeds.end - seeds.start);
+    let failures: Vec<String> = tally.failures.iter().map(ToString::to_string).collect();
+    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n\n"));
+}
+
+#[test]
+fn whatever_fails_no_invariant_is_broken() {
+    assert_invariants_hold(0..20);
+}
+
+fn assert_deterministic(seeds: Range<u64>) {
+    let mut previous = None;
+    for seed in seeds {
+        let outcome = run(seed, Setup::default());
+        assert_eq!(outcome, run(seed, Setup::default()));
+        assert_ne!(previous.as_ref(), Some(&outcome.trace), "another seed gives another run");
+        previous = Some(outcome.trace);
+    }
+}
+
+#[test]
+fn the_same_seed_is_the_same_run() {
+    assert_deterministic(0..2);
+}
+
+#[test]
+fn replicas_leave_machines_that_report_errors_before_they_fail() {
+    let scenario = Scenario { seed: 1, failures: 8, announced: 1.0, false_alarms: 0.0 };
+    let [ignored, avoided] =
+        [Reaction::Ignore, Reaction::Avoid].map(|reaction| warnings::run(&scenario, reaction).unwrap());
+    assert!(ignored.interrupted > 20 && ignored.moves >= ignored.interrupted, "{ignored:?}");
+    assert!(avoided.interrupted < ignored.interrupted / 2, "{avoided:?}, {ignored:?}");
+}
+
+/// These run hundreds of seeds each, so they are built with optimisation.
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_thousand_fixed_seeds_break_no_invariant() {
+        assert_invariants_hold(0..1_000);
+    }
+
+    #[test]
+    fn a_thousand_fresh_seeds_break_no_invariant() {
+        let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
+        assert_invariants_hold(first..first + 1_000);
+    }
+
+    #[test]
+    fn ten_seeds_replay_identically() {
+        assert_deterministic(0..10);
+    }
+
+    /// Runs seeds until this invariant is broken, and then repeats the failing seed.
+    fn breaks(setup: Setup, invariant: &str) {
+        let batches = (0..40).map(|number| Tally::of(number * 25..(number + 1) * 25, setup, threads()));
+        let is_it =
+            |outcome: &Outcome| outcome.failure.as_ref().is_some_and(|failure| failure.invariant.contains(invariant));
+        let found = batches.flat_map(|tally| tally.failures).find(is_it);
+        let found = found.expect("a broken world is seen to be broken");
+        assert_eq!(found, run(found.seed, setup), "it replays identically");
+        assert!(found.to_string().contains(&format!("--from {}", found.seed)), "{found}");
+    }
+
+    #[test]
+    fn disks_that_sync_nothing_are_found_out() {
+        // The first broken invariant depends on the lost data.
+        breaks(Setup { honest_disks: false, ..Setup::default() }, "");
+    }
+
+    #[test]
+    fn servers_that_read_without_asking_whether_they_still_lead_are_found_out() {
+        breaks(Setup { confirmed_reads: false, ..Setup::default() }, "reads are linearizable");
+    }
+
+    #[test]
+    fn servers_that_promise_longer_leases_than_they_wait_for_are_found_out() {
+        breaks(Setup { kept_promises: false, ..Setup::default() }, "one holder of a singleton's lease");
+    }
+
+    #[test]
+    fn agents_that_say_too_early_that_all_is_well_are_found_out() {
+        breaks(
+            Setup { honest_agents: false, ..Setup::default() },
+            "no more nodes of a base are changed at once than may be",
+        );
+    }
+
+    #[test]
+    fn agents_that_never_learn_of_other_servers_are_found_out() {
+        breaks(Setup { learning_agents: false, ..Setup::default() }, "no agent loses the cluster");
+    }
+
+    #[test]
+    fn servers_that_believe_their_own_old_list_alone_are_found_out() {
+        breaks(Setup { learning_servers: false, ..Setup::default() }, "every joined server votes in the end");
+    }
+}

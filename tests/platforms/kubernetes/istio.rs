@@ -1,0 +1,39 @@
+//! Custom resources, judged by a real API server with the schemas and CEL rules of their own projects.
+//!
+//! Those are not part of this repository. `ICEFIELD_CRDS` names a folder with them; see CONTRIBUTING.md.
+
+use std::process::Command;
+
+use super::{KubernetesLab, assert_has};
+use crate::common::output;
+
+#[test]
+#[ignore = "needs the published CRDs in ICEFIELD_CRDS"]
+fn custom_resources_pass_their_own_schemas() {
+    let definitions = std::env::var_os("ICEFIELD_CRDS").expect("ICEFIELD_CRDS must name a directory with the CRDs");
+    let mut lab = KubernetesLab::start(&[]);
+    lab.environment.write("icefield.star", include_str!("../../../addons/platforms/tests/everything.star"));
+    lab.environment.write("app/run", "");
+    for secret in ["KEY", "REGISTRY", "SITE"] {
+        lab.environment.set(&format!("ICEFIELD_SECRET_{secret}"), "{}");
+    }
+    assert_has(&lab.expect(1, "plan --istio sidecar"), &["is Istio installed"]);
+    let kubectl = || {
+        let mut command = Command::new("kubectl");
+        command.env("KUBECONFIG", lab.plane.kubeconfig());
+        command
+    };
+    output(kubectl().args(["apply", "--server-side", "-f"]).arg(definitions));
+    output(kubectl().args(["wait", "--for=condition=established", "crd", "--all", "--timeout=120s"]));
+    assert_has(&lab.expect(1, "plan"), &["--istio sidecar, ambient or off"]);
+    for mode in ["sidecar", "ambient"] {
+        for variant in ["-Dmtls=strict", "-Dmtls=permissive -Dtls=acme", "-Dreport=True -Dtls=self-signed"] {
+            let applied = lab.expect(0, &format!("apply --yes --no-wait --istio {mode} {variant}"));
+            assert!(!applied.contains("Route is LEFT OUT"), "{applied}");
+        }
+    }
+    lab.expect(0, "apply --yes --no-wait --istio off --gateway-class other");
+    assert!(lab.api.list("/apis/security.istio.io/v1/authorizationpolicies").is_empty());
+    let joining = lab.expect(1, "plan --istio ambient");
+    assert_has(&joining, &["runs without Istio's proxy", "permissive"]);
+}

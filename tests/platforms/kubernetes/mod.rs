@@ -1,0 +1,67 @@
+//! Declarations on a real control plane of Kubernetes.
+
+mod answers;
+mod applying;
+mod bridge;
+mod conformance;
+mod istio;
+mod lifecycle;
+
+use icefield_kubelab::{ApiClient, ControlPlane, SimulatedKubelets};
+use icefield_lab::require;
+use serde_json::{Value, json};
+
+use crate::common::{Outcome, TestEnvironment, assert_has, text};
+
+/// A control plane with all its programs, and an environment whose commands are its administrator.
+struct KubernetesLab {
+    _kubelets: SimulatedKubelets,
+    plane: ControlPlane,
+    environment: TestEnvironment,
+    api: ApiClient,
+}
+
+impl KubernetesLab {
+    /// Starts a cluster with a simulated node for each (name, zone, tier).
+    fn start(nodes: &[(&str, &str, &str)]) -> Self {
+        require::programs(&["etcd", "kube-apiserver", "kubectl"]);
+        let (mut environment, mut plane) = (TestEnvironment::new(), ControlPlane::start());
+        plane.start_controllers();
+        plane.start_scheduler("");
+        environment.set("KUBECONFIG", plane.kubeconfig().to_str().unwrap());
+        let api = plane.admin.clone();
+        for (name, zone, tier) in nodes {
+            api.add_node(name, "4", "8Gi", json!({ "topology.kubernetes.io/zone": zone, "tier": tier }));
+        }
+        Self { _kubelets: SimulatedKubelets::start(&plane), plane, environment, api }
+    }
+
+    /// Runs a command with `--on kubernetes`, and expects an exit code. Returns all that it has written.
+    #[track_caller]
+    fn expect(&self, code: i32, command: &str) -> String {
+        let outcome: Outcome = self.environment.run(command.split(' ').chain(["--on", "kubernetes"]));
+        assert_eq!(outcome.code, Some(code), "{command}:\n{}{}", outcome.stdout, outcome.stderr);
+        outcome.stdout + &outcome.stderr
+    }
+
+    /// Returns the pods of a service that are not ending.
+    fn pods(&self, service: &str) -> Vec<Value> {
+        let mut pods = self.api.list(&format!("/api/v1/pods?labelSelector=icefield.dev/service={service}"));
+        pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        pods
+    }
+}
+
+/// Returns the value of a variable in a pod's first container.
+fn variable<'p>(pod: &'p Value, name: &str) -> &'p str {
+    let mut variables = pod["spec"]["containers"][0]["env"].as_array().into_iter().flatten();
+    variables.find(|variable| variable["name"] == name).map_or("", |variable| text(&variable["value"]))
+}
+
+fn is_ready(pod: &Value) -> bool {
+    pod["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|own| own["type"] == "Ready" && own["status"] == "True")
+}

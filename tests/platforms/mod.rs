@@ -1,0 +1,5 @@
+//! The tier `./test platforms`: clouds, Kubernetes and virtual machines.
+
+mod clouds;
+mod kubernetes;
+mod vms;

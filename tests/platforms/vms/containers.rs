@@ -1,0 +1,72 @@
+//! Containers on a whole machine: with systemd, control groups of version 2, crun, and Podman's bridge.
+
+use icefield_lab::TestImage;
+
+use super::cluster::Cluster;
+use super::guest::Guest;
+use super::image::Image;
+use crate::common::get;
+
+const FILE: &str = r#"
+cluster("shop", lease = "60s")
+node("one", cpu = 2, memory = "256MiB")
+def program(name, script, **more):
+    service(name, run = container(archive("image.tar"), ["sh", "-c", script], init = True), cpu = "500m", memory = "32MiB",
+        update = rolling(healthy_for = "1s", deadline = "10m"), **more)
+program("web", "cd $$VOLUME_DATA; echo started >> index.html; sync; exec busybox httpd -f -p $$PORT_HTTP",
+    ports = {"http": 8080}, volumes = {"data": volume()}, health = http("/", port = "http", grace = "3m", timeout = "20s"))
+program("hog", "exec busybox awk 'BEGIN { for (text = 1; ; ) text = text text }'",
+    restart = restart(pause = "1h", max_pause = "1h"))
+"#;
+
+/// Runs two containers with an agent of this user of the guest.
+fn run_as(user: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path());
+    let mut cluster = Cluster::start();
+    let mut guest = Guest::start(&mut cluster.hosts, &image, "one");
+    guest.shell("useradd --create-home alice");
+    cluster.join_as(&guest, "one", user);
+    TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
+    cluster.environment.write("icefield.star", FILE);
+    cluster.environment.ok(["apply", "--yes", "--no-wait"]);
+
+    guest.until("the container is healthy", |_| cluster.replica("web")["state"] == "healthy");
+    let page = |guest: &Guest| get(&format!("http://{}:8080/", guest.address()));
+    assert_eq!(page(&guest).as_deref(), Some("started\n"));
+    let message = || cluster.replica("hog")["message"].to_string();
+    guest.until("the other one is out of memory", |_| message().contains("out of memory (limit 32MiB)"));
+    let limit = cluster.environment.ok(["exec", "web/0", "--", "cat", "/sys/fs/cgroup/memory.max"]);
+    assert_eq!(limit, format!("{}\n", 32 << 20));
+
+    // The system's own systemd lets no other user create groups beside a service, which a restart needs.
+    if user == "root" {
+        let before = cluster.replica("web")["pid"].clone();
+        guest.shell("systemctl restart icefield-agent");
+        guest.until("the next agent answers", |_| {
+            cluster.environment.run(["exec", "web/0", "--", "true"]).code == Some(0)
+        });
+        assert_eq!(cluster.replica("web")["pid"], before);
+    }
+
+    guest.shell("sync");
+    guest.cut_power();
+    guest.power_on(&cluster.hosts);
+    guest.until("the container runs again", |guest| page(guest).as_deref() == Some("started\nstarted\n"));
+
+    cluster.environment.write("icefield.star", FILE.split_once("def ").unwrap().0);
+    cluster.environment.ok(["apply", "--yes", "--no-wait"]);
+    let left = "ls /var/lib/icefield/agent/replicas; find /sys/fs/cgroup -name 'libpod*'
+        iptables-save | grep 8080 || true; grep -ls '^conmon$' /proc/*/comm || true";
+    guest.until("nothing is left", |guest| guest.shell(left).is_empty());
+}
+
+#[test]
+fn containers_of_root_have_limits_and_come_back_after_a_power_cut() {
+    run_as("root");
+}
+
+#[test]
+fn containers_of_a_user_have_limits_and_come_back_after_a_power_cut() {
+    run_as("alice");
+}

@@ -1,0 +1,49 @@
+//! Debian's packages, from the sources of the machine that runs the tests.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::run;
+
+/// Returns a folder with installed packages, those they need, and Debian's essential ones: the root of a small machine.
+pub(crate) fn installed(packages: &str) -> PathBuf {
+    unpack("essential", packages)
+}
+
+/// Returns a folder with the files of packages and of those they need. None of their scripts has run.
+pub(crate) fn extracted(packages: &str) -> PathBuf {
+    unpack("extract", packages)
+}
+
+/// Keeps each folder in the target folder, because a download takes a minute.
+fn unpack(variant: &str, packages: &str) -> PathBuf {
+    icefield_lab::require::root();
+    icefield_lab::require::programs(&["mmdebstrap", "qemu-system-x86_64", "qemu-img", "mke2fs"]);
+    let _lock = lock_cache();
+    let release = fs::read_to_string("/etc/os-release").unwrap();
+    let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME=")).unwrap();
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{suite}-{variant}-{packages}"));
+    if folder.exists() {
+        return folder;
+    }
+    let unfinished = folder.with_extension("unfinished");
+    let _ = fs::remove_dir_all(&unfinished);
+    let sources = ["/etc/apt/sources.list.d/debian.sources", "/etc/apt/sources.list"];
+    let mut command = Command::new("mmdebstrap");
+    command.arg(format!("--variant={variant}")).arg(format!("--include={packages}"));
+    command.args(["doc", "locale", "man"].map(|folder| format!("--dpkgopt=path-exclude=/usr/share/{folder}/*")));
+    // An unfinished folder is never used, so nothing needs to outlast a power cut.
+    command.arg("--dpkgopt=force-unsafe-io");
+    command.arg(suite).arg(&unfinished).args(sources.iter().find(|file| Path::new(file).exists()));
+    run(&mut command);
+    fs::rename(&unfinished, &folder).unwrap();
+    folder
+}
+
+/// Keeps other tests from changing the unpacked directories until the result is dropped.
+pub(crate) fn lock_cache() -> fs::File {
+    let file = fs::File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian.lock")).unwrap();
+    file.lock().unwrap();
+    file
+}

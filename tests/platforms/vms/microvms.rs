@@ -1,0 +1,201 @@
+//! Replicas in virtual machines of their own. QEMU emulates them. Without Firecracker and KVM, a stand-in runs QEMU in its place.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use icefield_lab::{TestImage, TestKernel, TestRegistry, write_busybox_root, write_script};
+use serde_json::Value;
+
+use crate::common::conformance::{COMMAND, Node, Subject, conform};
+use crate::common::{DevCluster, TestEnvironment, all_healthy, example, get, kill, replicas};
+
+/// The init of a guest with a system of its own. It runs the service's script, and passes the power button on to it.
+const INIT: &str = r#"#!/bin/sh
+export PATH=/bin
+mount -t tmpfs tmpfs /run && mkdir -p /dev/pts /run/tools && mount -t devpts devpts /dev/pts
+mount -r -t ext4 LABEL=icefield-tools /run/tools && /run/tools/guest setup || poweroff -f
+/run/tools/guest serve &
+(set -a; . /run/icefield/environment; exec sh -c "$SCRIPT") &
+program=$!
+(head -c 24 /dev/input/event0 > /dev/null; kill $program) &
+echo icefield: ready
+wait $program
+sync
+poweroff -f
+"#;
+
+pub(crate) fn cache() -> &'static Path {
+    Path::new(env!("CARGO_TARGET_TMPDIR"))
+}
+
+/// Gives the agents of an environment Debian's cloud kernel, and puts it beside the file.
+fn use_kernel(environment: &mut TestEnvironment) {
+    icefield_lab::require::programs(&["qemu-system-x86_64", "mke2fs", "lz4", "cpio"]);
+    let TestKernel { kernel, initrd } = TestKernel::cloud(cache());
+    fs::copy(&kernel, environment.path("kernel")).unwrap();
+    fs::copy(&initrd, environment.path("initrd")).unwrap();
+    environment.set("ICEFIELD_GUEST_KERNEL", kernel.to_str().unwrap());
+    environment.set("ICEFIELD_GUEST_INITRD", initrd.to_str().unwrap());
+    environment.set("ICEFIELD_NO_KVM", "1");
+}
+
+fn node(number: u8) -> Node {
+    let mut node = Node::new(number);
+    use_kernel(&mut node.cluster.environment);
+    TestImage::busybox().write_archive(&node.cluster.environment.path("image.tar"));
+    write_busybox_root(&node.cluster.environment.path("root"), INIT);
+    node
+}
+
+#[test]
+fn an_image_in_qemu_conforms() {
+    let mut node = node(51);
+    node.join(&[]);
+    let run = format!("container(archive(\"image.tar\"), {COMMAND}, isolation = \"vm\")");
+    conform(&mut node, &Subject { run: &run, memory: 160, reports_end: true, has_limits: true });
+}
+
+#[test]
+fn a_kernel_with_a_root_in_qemu_conforms() {
+    let mut node = node(52);
+    node.join(&[]);
+    let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = folder(\"root\"))";
+    conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
+}
+
+#[test]
+fn a_kernel_with_a_root_in_firecracker_conforms() {
+    let mut node = node(53);
+    let environment = &mut node.cluster.environment;
+    TestKernel::cloud(cache()).decompress(&environment.path("vmlinux"));
+    let has_firecracker = Command::new("firecracker").arg("--version").output().is_ok();
+    if has_firecracker && fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
+        environment.set("ICEFIELD_NO_KVM", "0");
+        // Firecracker has no power to cut, and ends when its guest restarts.
+        write_busybox_root(&environment.path("root"), &INIT.replace("poweroff", "reboot"));
+    } else {
+        // The users of services may not be able to reach the target folder.
+        let stand_in = environment.write("bin/firecracker", "");
+        let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
+        super::run(Command::new("install").arg(built).arg(&stand_in));
+        environment.set("PATH", format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap()));
+    }
+    node.open_tun();
+    node.join(&[]);
+    let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = folder(\"root\"), vmm = \"firecracker\")";
+    conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
+}
+
+const FAILURES: &str = r#"
+def one(name, run):
+    service(name, run = run, memory = "160MiB", restart = restart(pause = "1h", max_pause = "1h"), update = rolling(deadline = "1h"))
+one("garbage", microvm(kernel = "image.tar", initrd = "initrd"))
+one("panic", microvm(kernel = "kernel", root = "image.tar"))
+one("silent", microvm(kernel = "kernel", initrd = "initrd", root = folder("root"), ready = "never", boot_timeout = "1s"))
+one("missing", container(archive("image.tar"), ["nope"], isolation = "vm"))
+service("twin", replicas = 2, memory = "160MiB", update = rolling(deadline = "1h"), run = container(archive("image.tar"),
+    ["sh", "-c", "head -c 16 /dev/urandom | md5sum; hostname; date +%s; id -u; exec sleep 1000"],
+    user = "web", isolation = "vm", snapshot = True))
+"#;
+
+#[test]
+fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
+    let mut node = node(54);
+    node.join(&[]);
+    node.declare(FAILURES);
+    node.apply(&[]);
+    node.says("garbage", "the virtual machine has failed: qemu");
+    node.says("panic", "the guest's kernel has panicked: VFS: Unable to mount root");
+    node.says("silent", "the guest is not ready after 1s (\"never\" on its console)");
+    node.says("missing", "cannot execute nope");
+    let lines = |replica: &str| {
+        let log = || node.cluster.environment.run(["logs", replica]).stdout;
+        crate::common::secure::wait_for("its output", || log().lines().count() >= 4);
+        log().lines().map(str::to_owned).collect::<Vec<_>>()
+    };
+    let (first, second) = (lines("twin/0"), lines("twin/1"));
+    assert_ne!(first[0], second[0], "their random numbers");
+    assert_eq!([&first[1], &second[1], &first[3]], ["twin-0", "twin-1", "33"]);
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    assert!(now.abs_diff(first[2].parse().unwrap()) < 300, "{first:?}");
+    node.declare("");
+    node.apply(&[]);
+    node.await_nothing_left();
+}
+
+/// Plays the function of nixpkgs that evaluates modules. Its system is a script from the store, and it only parses Icefield's module.
+const EVAL_CONFIG: &str = r#"{ system, modules }:
+let
+  make = name: script: derivation { inherit name system; builder = "/bin/sh"; args = [ "-c" "PATH=/usr/bin:/bin; ${script}" ]; };
+  init = make "init" ''
+    mkdir $out; cp /bin/busybox $out/sh
+    printf '#!/nix/store/%s/sh\necho from the store; echo > $0 || echo icefield: ready; read line' ''${out##*/} > $out/init
+    chmod +x $out/init
+  '';
+in
+assert builtins.isFunction (builtins.head modules);
+{
+  config.system.build.icefieldGuest = make "guest" ''
+    mkdir $out; ln -s ${./kernel} $out/kernel; ln -s ${./initrd} $out/initrd
+    init=${init}; echo root=store init=/nix/store/''${init##*/}/init > $out/cmdline
+  '';
+}"#;
+
+#[test]
+fn a_guest_from_nix_boots_from_the_read_only_store() {
+    let mut node = Node::new(55);
+    let environment = &mut node.cluster.environment;
+    environment.use_own_store();
+    environment.set("ICEFIELD_NO_KVM", "1");
+    let TestKernel { kernel, initrd } = TestKernel::generic(cache());
+    fs::copy(kernel, environment.path("kernel")).unwrap();
+    fs::copy(initrd, environment.path("initrd")).unwrap();
+    environment.write("eval.nix", EVAL_CONFIG);
+    node.join(&[]);
+    node.declare("service(\"nixos\", run = microvm([nix_text(\"m\", \"{ }\")], nixpkgs = \"./eval.nix\"), memory = \"256MiB\")\n");
+    node.apply(&[]);
+    node.healthy("nixos");
+    let log = node.ok(&["logs", "nixos/0"]);
+    assert!(log.contains("from the store") && log.contains("Read-only file system"), "{log}");
+}
+
+#[test]
+fn the_mixed_example_serves_from_each_kind_and_heals_it() {
+    let registry = TestRegistry::start();
+    registry.push("library/busybox", "1.37", &TestImage::busybox());
+    let mut environment = TestEnvironment::new();
+    use_kernel(&mut environment);
+    environment.use_own_store();
+    environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
+    let cluster = DevCluster::start(&environment, &example("mixed"), None);
+    let status = cluster.status();
+    let before: Vec<Value> = replicas(&status).into_iter().map(|replica| replica["pid"].clone()).collect();
+    assert_eq!(before.len(), 4);
+    before.iter().for_each(kill);
+    let is_new = |status: &Value| replicas(status).iter().all(|replica| !before.contains(&replica["pid"]));
+    let healed = cluster.until("all are back", |status| all_healthy(status) && is_new(status));
+    for replica in replicas(&healed) {
+        let url = format!("http://{}:{}/", healed["nodes"][0]["address"].as_str().unwrap(), replica["ports"]["http"]);
+        assert!(get(&url).unwrap().contains("Hello from Icefield"), "{replica}");
+    }
+    // A guest finds other services by their names, and reaches the node's loopback address.
+    let port = &crate::common::service(&healed, "container")["replicas"][0]["ports"]["http"];
+    assert!(
+        environment.ok(["exec", "machine/0", "--", "wget", "-qO-", &format!("container:{port}")]).contains("Hello")
+    );
+    cluster.stop();
+
+    let python = environment.write("bin/python3", "");
+    write_script(&python, &format!("#!/bin/sh\nPATH='{}' exec python3 \"$@\"\n", std::env::var("PATH").unwrap()));
+    environment.set("PATH", python.parent().unwrap().to_str().unwrap());
+    let _cluster = DevCluster::running_already(&environment);
+    let said = environment.ok(["dev".as_ref(), example("mixed").as_os_str(), "--detach".as_ref()]);
+    for line in [
+        "closure is left out: it needs Nix",
+        "container is left out: it needs Podman",
+        "machine is left out: it needs Podman, QEMU",
+    ] {
+        assert!(said.contains(line), "{said}");
+    }
+}

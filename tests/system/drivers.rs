@@ -1,0 +1,55 @@
+//! The drivers that need no virtual machine, held to the promises of all. `./test platforms` has the others.
+
+use icefield_lab::{TestImage, require};
+
+use crate::common::BUSYBOX_PACKAGE;
+use crate::common::conformance::{COMMAND, Node, Subject, conform};
+
+fn conform_with(mut node: Node, run: &str) {
+    node.join(&[]);
+    conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
+}
+
+#[test]
+fn exec_conforms() {
+    require::program("/bin/busybox");
+    conform_with(Node::new(41), &format!("exec({COMMAND})"));
+}
+
+#[test]
+fn a_package_conforms() {
+    require::program("/bin/busybox");
+    let node = Node::new(42);
+    node.cluster.environment.write("app/text", "");
+    conform_with(node, &format!("exec({COMMAND}, package = folder(\"app\"))"));
+}
+
+#[test]
+fn a_container_conforms() {
+    require::programs(&["podman", "/bin/busybox"]);
+    let node = Node::new(43);
+    TestImage::busybox().write_archive(&node.cluster.environment.path("image.tar"));
+    conform_with(node, &format!("container(archive(\"image.tar\"), {COMMAND}, publish = {{}})"));
+}
+
+#[test]
+fn a_closure_conforms() {
+    require::programs(&["/bin/busybox", "nix"]);
+    let mut node = Node::new(44);
+    node.cluster.environment.use_own_store();
+    node.cluster.environment.write("busybox.nix", BUSYBOX_PACKAGE);
+    conform_with(node, &format!("nix(nix_file(\"busybox.nix\"), {COMMAND})"));
+}
+
+#[test]
+fn a_closure_in_a_container_conforms_and_stores_no_image() {
+    require::programs(&["podman", "/bin/busybox", "nix"]);
+    let mut node = Node::new(45);
+    node.cluster.environment.use_own_store();
+    node.cluster.environment.write("busybox.nix", BUSYBOX_PACKAGE);
+    node.join(&[]);
+    let run = format!("container(nix(nix_file(\"busybox.nix\"), {COMMAND}))");
+    conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true, has_limits: true });
+    let layers = std::fs::read_to_string(node.data().join("containers/storage/overlay-layers/layers.json"));
+    assert!(!layers.unwrap_or_default().contains("id"));
+}

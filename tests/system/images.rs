@@ -1,0 +1,107 @@
+//! Images of NixOS, by the real Nix and a stand-in for nixpkgs, and the packages of `./dist`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use icefield_lab::require;
+use serde_json::{Value, json};
+
+use crate::common::{TestEnvironment, example};
+
+/// Writes a script that stands for the program, which is too large to be copied many times.
+fn program(environment: &TestEnvironment) -> PathBuf {
+    let path = environment.write("program", &format!("#!/bin/sh\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_icefield")));
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    path
+}
+
+#[test]
+fn a_pool_of_any_size_has_one_image() {
+    require::program("nix");
+    let mut environment = TestEnvironment::new();
+    environment.use_own_store();
+    environment.write("fleet/nixos.nix", icefield_lab::NIXOS_WITH_IMAGES);
+    environment.write(
+        "fleet/icefield.star",
+        r#"
+cluster("shop")
+base("std", nixpkgs = "./nixos.nix", packages = ["htop"])
+pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory = "1GiB")
+"#,
+    );
+    let program = program(&environment);
+    let build = |more: &[&str]| {
+        environment
+            .json([&["image", "build", "web", "fleet", "--json", "--impure", "--program", "program"], more].concat())
+    };
+    let read = |image: &Value, file: &str| {
+        fs::read_to_string(Path::new(image["folder"].as_str().unwrap()).join(file)).unwrap()
+    };
+
+    let image = build(&[]);
+    assert_eq!((&image["origin"], &image["files"]), (&json!("built"), &json!(["disk.qcow2"])));
+    assert!(image["name"].as_str().unwrap().ends_with("-image-web-qcow2"), "{image}");
+    let disk: Value = serde_json::from_str(&read(&image, "disk.qcow2")).unwrap();
+    assert_eq!(
+        (&disk["variant"], &disk["settings"][0]["environment"]["systemPackages"]),
+        (&json!("qemu"), &json!(["htop"]))
+    );
+    let command =
+        disk["settings"][1]["systemd"]["services"]["icefield-agent"]["serviceConfig"]["ExecStart"].as_str().unwrap();
+    let (path, arguments) = command.split_once(' ').unwrap();
+    assert!(
+        arguments.starts_with("machine join") && fs::read(path).unwrap() == fs::read(&program).unwrap(),
+        "{command}"
+    );
+
+    let again = build(&["-D", "count=7"]);
+    assert_eq!((&again["origin"], &again["name"]), (&json!("unchanged"), &image["name"]));
+    fs::write(&program, "#!/bin/sh\n").unwrap();
+    assert_ne!(build(&[])["name"], image["name"]);
+
+    assert!(read(&build(&["--format", "google"]), "disk.tar.gz").contains("google-compute"));
+    let netboot = build(&["--format", "netboot"]);
+    assert_eq!(read(&netboot, "initrd"), "the whole system");
+    assert!(read(&netboot, "cmdline").ends_with("/init console=ttyS0"));
+}
+
+#[test]
+fn the_packages_install_the_program() {
+    require::programs(&["nix", "dpkg-deb"]);
+    let environment = TestEnvironment::new();
+    for addon in ["kubernetes", "nomad", "quantum"] {
+        icefield_lab::write_script(&environment.path(&format!("icefield-{addon}")), "#!/bin/sh\n");
+    }
+    let mut dist = Command::new(example("../dist"));
+    let made =
+        dist.arg("--program").arg(program(&environment)).arg("--out").arg(environment.path("out")).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let script = r#"
+        sha256sum --quiet -c SHA256SUMS
+        dpkg-deb -x *.deb deb
+        deb/usr/bin/icefield --version
+        tar -xf *.nix.tar.gz
+        nix-env --store "local?store=$PWD/store&state=$PWD/state&log=$PWD/log" -p profile -if icefield
+        profile/bin/icefield --version
+        for addon in kubernetes nomad quantum; do
+            deb/usr/bin/icefield-$addon
+            profile/bin/icefield-$addon
+            grep -q icefield-$addon SHA256SUMS
+        done
+        chmod -R u+w store"#;
+    let mut shell = Command::new("sh");
+    shell
+        .env("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n")
+        .env("HOME", environment.path(""));
+    let output = shell.args(["-ec", script]).current_dir(environment.path("out")).output().unwrap();
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("icefield {version}\n").repeat(2), "{output:?}");
+    let bill: Value =
+        serde_json::from_slice(&fs::read(environment.path(&format!("out/icefield-{version}.cdx.json"))).unwrap())
+            .unwrap();
+    let has = |name: &str| bill["components"].as_array().unwrap().iter().any(|one| one["name"] == name);
+    assert!(has("rustls") && !has("proptest"), "it lists what is in the program, and not what tests it");
+    assert!(has("kube") && has("prism-q"), "it lists the libraries of the add-ons");
+}

@@ -1,0 +1,175 @@
+//! Alerts, and the export to a collector.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
+use std::sync::{Arc, Mutex};
+
+use icefield_lab::require;
+use serde_json::Value;
+
+use super::{busy_service, kpis};
+use crate::common::log_server::{LogServer, Mood};
+use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::{DevCluster, TestEnvironment};
+
+/// Starts a mail server that accepts everything. Returns its address, and all that it is told.
+fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
+    let (listener, told) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(String::new())));
+    let (address, own) = (listener.local_addr().unwrap(), Arc::clone(&told));
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let answer = |text: &str| drop(write!(&stream, "{text}\r\n"));
+            answer("220 hello");
+            let mut is_message = false;
+            for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+                own.lock().unwrap().push_str(&format!("{line}\n"));
+                is_message = is_message && line != ".";
+                match line.split(' ').next().unwrap() {
+                    _ if is_message => {}
+                    "EHLO" => answer("250-hello\r\n250 AUTH PLAIN"),
+                    "AUTH" => answer("235 welcome"),
+                    "DATA" => {
+                        is_message = true;
+                        answer("354 go on");
+                    }
+                    _ => answer("250 ok"),
+                }
+            }
+        }
+    });
+    (address, told)
+}
+
+#[test]
+fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
+    require::program("python3");
+    let mut cluster = SecureCluster::start();
+    let (hook, (mail_address, mail)) = (LogServer::start(), mail_server());
+    let (program, piped) =
+        (cluster.environment.write("alerts/keep", "#!/bin/sh\ncat >> \"$1\"\n"), cluster.environment.path("piped"));
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.terminate("s1");
+    cluster.server("s1", &["--alert-programs", program.parent().unwrap().to_str().unwrap()]);
+    let declaration = format!(
+        r#"cluster("c")
+node("n1", cpu = 2, memory = "1GiB")
+telemetry(every = "1s", alerts = [
+    webhook("http://{}/hook", headers = {{"Authorization": secret("key")}}),
+    email("ops@example.org", sender = "ice@example.org", server = "smtp://{mail_address}", login = secret("key")),
+    command(["keep", {piped:?}]),
+    command(["touch", {:?}]),
+])
+{}"#,
+        hook.address,
+        cluster.environment.path("forbidden"),
+        busy_service(&cluster.environment, "")
+    );
+    let file = cluster.environment.write("icefield.star", &declaration).display().to_string();
+    wait_for("the server", || cluster.environment.run(["status"]).code == Some(0));
+    assert!(cluster.environment.run(["apply", "--yes", &file]).stderr.contains("icefield secret set key"));
+    cluster.environment.ok([
+        "secret",
+        "set",
+        "key",
+        "--file",
+        cluster.environment.write("key", "anna:hunter2").to_str().unwrap(),
+    ]);
+    cluster.join(&["n1"]);
+    let environment = &cluster.environment;
+    environment.ok(["apply", "--yes", &file]);
+    wait_for("requests", || kpis(environment, "web")["requests"].as_f64() > Some(100.0));
+    assert!(hook.accepted().is_empty());
+
+    hook.set(Mood::Busy);
+    environment.write("errors", "0.5");
+    wait_for("the failure of the webhook", || {
+        environment
+            .ok(["events", "--kind", "objective"])
+            .contains(&format!("by the webhook at {} is tried again", hook.address))
+    });
+    hook.set(Mood::Kind);
+    let last_alert = || hook.accepted().last().map(|(_, alert)| alert["objective"]["alert"].clone());
+    wait_for("the page", || last_alert() == Some("page".into()));
+    let (head, alert) = hook.accepted().pop().unwrap();
+    assert!(
+        head.contains("authorization: anna:hunter2")
+            && alert["text"].as_str().unwrap().contains("its objective checkout (99%)"),
+        "{alert}"
+    );
+    wait_for("the mail", || mail.lock().unwrap().contains("Subject: [c] page: checkout of web"));
+    assert!(mail.lock().unwrap().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
+    wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""alert":"page""#)));
+    assert!(environment.ok(["kpi", "web"]).contains("page"));
+
+    environment.write("errors", "0");
+    wait_for("the end of the alert", || last_alert() == Some(Value::Null));
+    let events = environment.ok(["events", "--kind", "objective"]);
+    assert!(events.contains("is back on course") && events.contains("touch is not among the programs"), "{events}");
+    assert!(!environment.path("forbidden").exists() && !events.contains("hunter2"));
+}
+
+#[test]
+fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
+    require::program("python3");
+    let (environment, collector) = (TestEnvironment::new(), LogServer::start());
+    let fleet = format!(
+        "cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\ntelemetry(every = \"2s\", export = otlp(\"http://{}\"))",
+        collector.address
+    );
+    let file = environment.write("icefield.star", &format!("{fleet}{}", busy_service(&environment, "")));
+    let cluster = DevCluster::start(&environment, &file, None);
+    let bodies = |path: &str| -> Vec<Value> {
+        collector
+            .accepted()
+            .into_iter()
+            .filter(|(head, _)| head.starts_with(&format!("post {path} ")))
+            .map(|(_, body)| body)
+            .collect()
+    };
+    for (source, metric) in [
+        ("icefield-server", "kube_pod_info"),
+        ("icefield-agent", "container_memory_working_set_bytes"),
+        ("web", "bucketCounts"),
+    ] {
+        let has = |body: &Value| {
+            body["resourceMetrics"][0]["resource"].to_string().contains(&format!("\"{source}\""))
+                && body.to_string().contains(metric)
+        };
+        wait_for(metric, || bodies("/v1/metrics").iter().any(has));
+    }
+
+    // A server that does not lead passes the trace on.
+    let (leader, running) = (cluster.status()["leader"].clone(), cluster.running());
+    let follower = running["servers"].as_array().unwrap().iter().find(|server| server["name"] != leader).unwrap();
+    let (trace, caller) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+    let mut apply = environment.command();
+    apply.args(["apply", "--yes", "-D", "release=2", "--server", follower["api"].as_str().unwrap()]);
+    let applied = apply.env("TRACEPARENT", format!("00-{trace}-{caller}-01")).output().unwrap();
+    assert!(
+        applied.status.success() && String::from_utf8_lossy(&applied.stdout).contains(&format!("trace {trace}")),
+        "{applied:?}"
+    );
+    let span = |name: &str| {
+        let spans = bodies("/v1/traces")
+            .into_iter()
+            .flat_map(|body| body["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap().clone());
+        spans.into_iter().find(|span| span["traceId"] == trace && span["name"] == name)
+    };
+    wait_for("the span of the apply", || span("apply").is_some());
+    let mut parent = Value::from(caller);
+    for name in ["apply", "rollout web", "start web/1"] {
+        let span = span(name).unwrap();
+        assert_eq!((&span["parentSpanId"], &span["status"]["code"]), (&parent, &Value::Null), "{span}");
+        parent = span["spanId"].clone();
+    }
+    let printed = || environment.ok(["logs", "web/1", "-n", "1"]);
+    assert_eq!(printed(), format!("trace 00-{trace}-{}-01\n", parent.as_str().unwrap()));
+    environment.ok(["restart", "web/1"]);
+    wait_for("a process outside of the trace", || printed() == "trace None\n");
+
+    collector.set(Mood::Busy);
+    wait_for("the event", || environment.ok(["events"]).contains("metrics do not reach the collector"));
+    cluster.stop();
+}

@@ -1,0 +1,148 @@
+use icefield_lab::require;
+
+use super::{address, assert_has, declaring};
+use crate::common::git::Pusher;
+use crate::common::{TestEnvironment, get};
+
+#[test]
+fn branches_are_environments_and_a_failed_one_does_not_move() {
+    let environment = TestEnvironment::new();
+    let mut anna = Pusher::new(&environment, "anna");
+    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+    let log = |service: &str| anna.ssh(&[], &format!("logs {service} -n 1")).stdout;
+
+    let greeting = "\" + var(\"environment\") + var(\"mark\", default = \"\") + \"";
+    let first = anna.commit(&[(
+        "icefield.star",
+        &format!("node(\"laptop\", cpu = 1, memory = \"1GiB\")\n{}", declaring(greeting)),
+    )]);
+    assert_has(&anna.push("shop", "-o dry-run main"), &["+ service shop/web", "nothing was changed"]);
+    assert_eq!((anna.branch("shop", "main"), cluster.status()["services"].as_array().unwrap().len()), (None, 0));
+    let said = anna.push("shop", "main");
+    assert_has(
+        &said,
+        &["found icefield.star", "left out", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is as declared"],
+    );
+    anna.push("shop", "-o set=mark=-one main:feature/X");
+    assert_eq!([log("shop/web"), log("shop-feature-x/web")], ["production\n", "feature-x-one\n"]);
+    anna.refused("shop", "main:feature-x", "too similar");
+
+    // One push with three verdicts. The variable is still set for the branch that has it.
+    let good = anna.commit(&[("icefield.star", &declaring(&format!("{greeting}-2")))]);
+    let mistaken = anna.commit(&[("icefield.star", "service(\"web\", run = exec([\"x\"]), replicas = \"two\")")]);
+    let crash = "service(\"web\", run = exec([\"sh\", \"-c\", \"echo no database; exit 1\"]), update = rolling(deadline = \"3s\"))";
+    let crashing = anna.commit(&[("icefield.star", crash)]);
+    let said = anna.refused(
+        "shop",
+        &format!("{crashing}:main {good}:feature/X {mistaken}:refs/heads/typo"),
+        "the rollout has failed",
+    );
+    assert_has(
+        &said,
+        &["icefield.star:1", "typo (the declaration cannot be used)", "shop/web/0> no database", "going back"],
+    );
+    let branches = ["main", "feature/X", "typo"].map(|branch| anna.branch("shop", branch));
+    assert_eq!(branches, [Some(first.clone()), Some(good.clone()), None]);
+    assert_eq!([log("shop/web"), log("shop-feature-x/web")], ["production\n", "feature-x-one-2\n"]);
+    anna.commit(&[("icefield.star", &declaring("x").replace("16MiB", "64GiB"))]);
+    anna.refused("shop", "main", "64GiB");
+
+    assert_has(&anna.push("shop", &format!("-o no-wait {good}:main")), &["goes on by itself"]);
+    assert_has(
+        &anna.ssh(&[], "status").stdout,
+        &[&format!("shop · commit {}", &good[..8]), "mark=-one", "shop-feature-x/web/0"],
+    );
+    cluster.until("it is rolled out", |status| status["services"][1]["rollout"]["state"] == "done");
+    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is back at its earlier release"]);
+    assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
+    assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
+
+    anna.refused("shop", "-o force :main", "there is no option");
+    anna.refused("shop", ":main :feature/X", "-o confirm");
+    assert_eq!(cluster.status()["services"].as_array().unwrap().len(), 1, "only the environment is gone");
+    anna.push("shop", "-o confirm :main");
+    assert_has(&environment.ok(["git", "list"]), &["no repository"]);
+    cluster.stop();
+}
+
+#[test]
+fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
+    require::program("python3");
+    let environment = TestEnvironment::new();
+    let mut anna = Pusher::new(&environment, "anna");
+    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+    let app = "import http.server, os\nhttp.server.test(http.server.SimpleHTTPRequestHandler, port = int(os.environ['PORT']), \
+               bind = os.environ['ICEFIELD_ADDRESS'])\n";
+    let procfile = "release: echo \"migrating $ICEFIELD_SERVICE\"\nweb: python3 serve.py\n";
+    for (name, files) in [
+        ("static", vec![("public/index.html", "static")]),
+        ("python", vec![("app.py", app), ("index.html", "python")]),
+        ("procfile", vec![("Procfile", procfile), ("serve.py", app), ("index.html", "procfile")]),
+    ] {
+        anna.commit(&files);
+        let said = anna.push(name, "main");
+        assert_eq!(get(&address(&said)).as_deref(), Some(name), "{said}");
+        let shown =
+            said.split("┈┈┈").nth(1).unwrap().lines().skip(1).map(|line| line.trim_start_matches("remote:").trim_end());
+        let shown: Vec<&str> = shown.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+        anna.commit(&[&files[..], &[("icefield.star", &shown.join("\n"))]].concat());
+        assert_has(&anna.push(name, "main"), &["found icefield.star", "nothing changes"]);
+    }
+    anna.commit(&[("package.json", r#"{"scripts": {"start": "node ."}, "dependencies": {"express": "5"}}"#)]);
+    assert_has(&anna.push("node", "-o dry-run main"), &["npm install && npm start", "+ service node/web"]);
+    let further = anna.push("static/blog", "-o dry-run -o set=colour=red main");
+    assert_has(&further, &["+ service static/blog", "-D colour=red is read by no file"]);
+    for (app, command) in [
+        ("api=FastAPI()", "requirements.txt uvicorn && python3 -m uvicorn"),
+        ("site: Flask = flask.Flask (__name__)", "$$PORT app:site"),
+        ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
+    ] {
+        anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
+        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production is the branch main"]);
+    }
+    anna.commit(&[("README", "nothing")]);
+    anna.refused("empty", "main", "nothing says how this runs");
+    cluster.stop();
+}
+
+#[test]
+fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
+    let environment = TestEnvironment::new();
+    let mut anna = Pusher::new(&environment, "anna");
+    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+    let canary =
+        |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(confirm = True, ");
+    for (version, options, expected) in
+        [("a", "", "is as declared"), ("b", "-o confirm", "confirmed the canary"), ("c", "", "rollout confirm")]
+    {
+        let commit = anna.commit(&[("icefield.star", &canary(version))]);
+        assert_has(&anna.push("shop", &format!("{options} main")), &[expected]);
+        assert_eq!(anna.branch("shop", "main"), Some(commit));
+    }
+    cluster.stop();
+}
+
+#[test]
+fn many_pushes_and_shallow_ones_leave_a_whole_repository() {
+    let environment = TestEnvironment::new();
+    let mut anna = Pusher::new(&environment, "anna");
+    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+    let mut commit = String::new();
+    for round in 0..34 {
+        commit = anna.commit(&[("icefield.star", ""), ("round", &round.to_string())]);
+        anna.push("shop", "main");
+    }
+    assert_eq!(
+        environment.json(["git", "list", "--json"])["repositories"]["shop"]["packs"].as_array().unwrap().len(),
+        2
+    );
+    anna.ok(&["clone", "-q", &anna.url("shop"), "../copy"]);
+    anna.ok(&["-C", "../copy", "fsck", "--strict"]);
+    assert_eq!(anna.ok(&["-C", "../copy", "rev-list", "--count", &commit]), "34");
+
+    anna.ok(&["clone", "-q", "--depth=1", &format!("file://{}", anna.folder.display()), "../shallow"]);
+    anna.ok(&["-C", "../shallow", "push", "-q", &anna.url("built"), "main"]);
+    anna.ok(&["clone", "-q", &anna.url("built"), "../again"]);
+    assert_eq!(anna.ok(&["-C", "../again", "rev-list", "main"]), commit);
+    cluster.stop();
+}

@@ -1,0 +1,23 @@
+//! Deploys by `git push`, and followed branches, with the real git, ssh and bubblewrap.
+
+mod builds;
+mod deploys;
+mod follow;
+mod hostile;
+mod teams;
+
+use crate::common::assert_has;
+
+/// Returns a declaration with one service that prints `version`, and becomes healthy at once.
+fn declaring(version: &str) -> String {
+    format!(
+        "service(\"web\", run = exec([\"sh\", \"-c\", \"echo {version}; exec sleep 1000\"]), cpu = \"10m\", memory = \"16MiB\",\n    \
+         update = rolling(healthy_for = \"0s\"))\n"
+    )
+}
+
+/// Returns the address that a push has ended with.
+fn address(said: &str) -> String {
+    let start = said.rfind("http://").unwrap_or_else(|| panic!("no address in {said}"));
+    said[start..].split_whitespace().next().unwrap().to_owned()
+}

@@ -1,0 +1,258 @@
+//! Clusters with users and several servers.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use icefield_lab::require;
+
+use super::{assert_has, declaring};
+use crate::common::git::Pusher;
+use crate::common::secure::{SecureCluster, wait_for};
+
+/// Starts a cluster with one server and one node. `more` are further lines of the fleet's file.
+fn cluster(more: &str) -> SecureCluster {
+    let mut cluster = SecureCluster::start();
+    let fleet = cluster
+        .environment
+        .write("fleet.star", &format!("cluster(\"c\")\nnode(\"n1\", cpu = 4, memory = \"4GiB\")\n{more}"));
+    cluster.environment.ok(["apply", "--yes", &fleet.display().to_string()]);
+    cluster.join(&["n1"]);
+    cluster
+}
+
+/// Starts the endpoint of a server as the process `git-SERVER`, and returns its ports for SSH and HTTPS.
+fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
+    let [ssh, https] = ["ssh", "https"].map(|kind| cluster.address(&format!("{kind}-{server}")));
+    let mut arguments: Vec<OsString> =
+        ["git", "serve", "--server", &cluster.url(server), "--ssh", &ssh, "--https", &https].map(Into::into).into();
+    arguments.extend([
+        "--data".into(),
+        cluster.data(server).into(),
+        "--socket".into(),
+        cluster.environment.path(&format!("{server}.sock")).into(),
+    ]);
+    cluster.spawn(&format!("git-{server}"), arguments);
+    wait_for("the endpoint", || TcpStream::connect(&ssh).is_ok());
+    [ssh, https].map(|address| address.rsplit_once(':').unwrap().1.parse().unwrap())
+}
+
+/// Creates a user with a key. Returns the person and the token.
+fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
+    let mut pusher = Pusher::new(&cluster.environment, name);
+    pusher.port = port;
+    let token = cluster.token(&[&["token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
+    (pusher, token)
+}
+
+#[test]
+fn no_team_reaches_another() {
+    let mut cluster = cluster("namespace(\"shop\", replicas = 2)\npush(repositories = 1, storage = \"100KiB\")\n");
+    let [port, _] = endpoint(&mut cluster, "s1");
+    let (anna, annas) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
+    let (bert, _) = user(&cluster, "bert", &["--role", "deployer", "--namespace", "shop-eu"], port);
+    let (vera, _) = user(&cluster, "vera", &["--role", "viewer"], port);
+    bert.commit(&[("icefield.star", &declaring("of-bert"))]);
+    bert.push("shop-eu", "main");
+    let with_secret = declaring("$$KEY").replace("cpu =", "env = {\"KEY\": secret(\"key\")}, cpu =");
+    anna.commit(&[("icefield.star", &with_secret)]);
+    let value = cluster.environment.write("value", "for-staging").display().to_string();
+    let set =
+        |namespace| cluster.run_as(&annas, &["secret", "set", "key", "--namespace", namespace, "--file", &value]).code;
+    assert_eq!(
+        [set("shop-staging"), set("shop-eu"), set("shop-eu-x"), set("bank")],
+        [Some(0), Some(1), Some(1), Some(1)]
+    );
+    anna.refused("shop", "main main:staging", "--namespace shop");
+    assert_eq!(anna.ssh(&[], "logs shop-staging/web").stdout, "for-staging\n");
+
+    assert_eq!(set("shop-qa-one"), Some(0));
+    let capturing =
+        cluster.environment.run(["token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
+    assert_has(&capturing.stderr, &["shop-qa-one, an environment of shop"]);
+
+    anna.commit(&[("icefield.star", &declaring("a"))]);
+    anna.refused("shop-eu", "main:other", "may use the namespaces");
+    anna.refused("shop", "main:eu main:eu-x", "another team's");
+    assert_has(&anna.git(&["fetch", &anna.url("shop-eu")]).stderr, &["may use the namespaces"]);
+    for command in ["logs shop-eu/web", "status shop-eu", "rollback shop-eu"] {
+        let outcome = anna.ssh(&[], command);
+        assert!(outcome.code == Some(1) && outcome.stdout.is_empty(), "{outcome:#?}");
+    }
+    assert!(!anna.ssh(&[], "status").stdout.contains("shop-eu"));
+    anna.commit(&[("icefield.star", &declaring("a").replace("cpu =", "namespace = \"shop-eu\", cpu ="))]);
+    anna.refused("shop", "main", "declares only what is in shop");
+    vera.commit(&[("icefield.star", "")]);
+    vera.refused("shop", "main", "has the role viewer");
+    assert_has(&vera.ssh(&[], "status").stdout, &["shop-eu/web"]);
+
+    anna.commit(&[("icefield.star", &declaring("a").replace("cpu =", "replicas = 2, cpu ="))]);
+    anna.refused("shop", "main", "quota of shop");
+    anna.refused("shop/second", "main", "1 repositories, which is your quota");
+    let noise: String = (0..20_000_u64)
+        .map(|number| {
+            format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17).wrapping_mul(number | 1))
+        })
+        .collect();
+    anna.commit(&[("icefield.star", ""), ("noise", &noise)]);
+    anna.refused("shop", "main", "100KiB, which is your quota");
+
+    assert_has(&cluster.environment.ok(["audit"]), &["repository shop, branch staging", "user anna"]);
+    assert_has(
+        &cluster.environment.run(["token", "keys", "vera", &anna.public_key()]).stderr,
+        &["anna has this SSH key"],
+    );
+    cluster.environment.ok(["token", "revoke", "anna"]);
+    assert_has(&anna.ssh(&[], "status").stderr, &["Permission denied"]);
+}
+
+#[test]
+fn a_push_whose_endpoint_dies_is_taken_back() {
+    let mut cluster = cluster("");
+    let [port, _] = endpoint(&mut cluster, "s1");
+    let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
+    let good = anna.commit(&[("icefield.star", &declaring("good"))]);
+    anna.push("shop", "main");
+    let slow = declaring("slow").replace("\"0s\"", "\"5m\"");
+    anna.commit(&[("icefield.star", &slow)]);
+    let mut push = anna.command(&["push", "-q", &anna.url("shop"), "main"]).spawn().unwrap();
+    let runs = |cluster: &SecureCluster, version: &str| {
+        cluster.environment.run(["logs", "shop/web", "-n", "1"]).stdout.trim() == version
+    };
+    wait_for("the new release", || runs(&cluster, "slow"));
+    cluster.kill("git-s1");
+    assert!(!push.wait().unwrap().success());
+
+    // The next push waits until the leader has gone back, and so its own way back leads to the good release.
+    endpoint(&mut cluster, "s1");
+    assert_eq!(anna.branch("shop", "main"), Some(good));
+    anna.commit(&[("icefield.star", &declaring("good")), ("README", "")]);
+    assert_has(&anna.push("shop", "-o dry-run main"), &["nothing changes"]);
+    wait_for("the old release", || runs(&cluster, "good"));
+}
+
+#[test]
+fn a_push_survives_its_server_and_any_other_one_goes_on() {
+    let mut cluster = cluster("");
+    for server in ["s2", "s3"] {
+        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        cluster.server(server, &["--join", &cluster.url("s1"), "--token", &token]);
+    }
+    let voters = |answer: &serde_json::Value| {
+        answer["servers"].as_array().unwrap().iter().filter(|server| server["voter"] == true).count()
+    };
+    cluster.until("all servers vote", &["member", "list", "--json"], |answer| voters(answer) == 3);
+    let ports: BTreeMap<&str, [u16; 2]> =
+        ["s1", "s2", "s3"].map(|server| (server, endpoint(&mut cluster, server))).into();
+    let (mut anna, token) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], ports["s3"][0]);
+
+    // Of two pushes to one branch at two servers, one wins, and that is the one that runs.
+    let base = anna.commit(&[("icefield.star", &declaring("base"))]);
+    anna.push("shop", "main");
+    let rivals = [("s1", "one"), ("s2", "two")].map(|(server, version)| {
+        anna.ok(&["reset", "-q", "--hard", &base]);
+        let commit = anna.commit(&[("icefield.star", &declaring(version))]);
+        (format!("ssh://git@127.0.0.1:{}/shop", ports[server][0]), commit, version)
+    });
+    let pushes = rivals
+        .each_ref()
+        .map(|(url, commit, _)| anna.command(&["push", "-q", url, &format!("{commit}:main")]).spawn().unwrap());
+    let won = pushes.map(|mut push| push.wait().unwrap().success());
+    assert_eq!(won.iter().filter(|won| **won).count(), 1);
+    let (_, winner, version) = &rivals[usize::from(won[1])];
+    assert_eq!(
+        (anna.branch("shop", "main").as_ref(), anna.ssh(&[], "logs shop/web -n 1").stdout.trim()),
+        (Some(winner), *version)
+    );
+
+    anna.ok(&["reset", "-q", "--hard", winner]);
+    let last = anna.commit(&[("icefield.star", &declaring("last"))]);
+    anna.port = ports["s1"][0];
+    anna.push("shop", "main");
+    for process in ["git-s1", "s1"] {
+        cluster.kill(process);
+    }
+    for folder in ["s1", "s1-git"] {
+        fs::remove_dir_all(cluster.data(folder)).unwrap();
+    }
+    anna.port = ports["s2"][0];
+    wait_for("a clone from another server", || {
+        anna.git(&["clone", "-q", &anna.url("shop"), "../copy"]).code == Some(0)
+    });
+    assert_eq!(anna.ok(&["-C", "../copy", "rev-parse", "HEAD"]), last);
+
+    let (authority, port) = (cluster.environment.path("authority.pem"), ports["s3"][1]);
+    fs::write(&authority, cluster.environment.ok(["git", "authority", "--server", &cluster.url("s2")])).unwrap();
+    let settings = [
+        format!("http.sslCAInfo={}", authority.display()),
+        format!("http.curloptResolve=server.icefield:{port}:127.0.0.1"),
+    ];
+    let by_https = |token: &str, words: &[&str]| {
+        let url = format!("https://anna:{token}@server.icefield:{port}/shop.git");
+        let mut git = anna.command(&[&["-c", &settings[0], "-c", &settings[1], words[0], &url], &words[1..]].concat());
+        crate::common::Outcome::from(git.env_remove("GIT_SSL_CAINFO").output().unwrap())
+    };
+    anna.commit(&[("icefield.star", &declaring("by-https"))]);
+    assert_has(&by_https("guess", &["push", "main"]).stderr, &["Authentication failed"]);
+    assert_has(&by_https(&token, &["push", "main"]).stderr, &["✓ shop is as declared", "main -> main"]);
+    assert_eq!(by_https(&token, &["clone", "../other"]).code, Some(0));
+}
+
+#[test]
+fn the_systems_sshd_passes_users_on_by_their_keys() {
+    require::root();
+    require::program("sshd");
+    let mut cluster = cluster("");
+    endpoint(&mut cluster, "s1");
+    let address = cluster.address("sshd");
+    let (anna, _) = user(
+        &cluster,
+        "anna",
+        &["--role", "deployer", "--namespace", "shop"],
+        address.rsplit_once(':').unwrap().1.parse().unwrap(),
+    );
+    let host = Pusher::new(&cluster.environment, "host").public_key();
+    // sshd runs only programs in folders of root.
+    let settings = format!(
+        "ListenAddress {address}\nHostKey {}\nPidFile none\nAuthorizedKeysFile none\nAcceptEnv GIT_PROTOCOL\nAuthorizedKeysCommandUser root\n\
+         AuthorizedKeysCommand /usr/bin/env {} git keys --socket {} %t %k\n",
+        host.trim_end_matches(".pub"),
+        env!("CARGO_BIN_EXE_icefield"),
+        cluster.environment.path("s1.sock").display()
+    );
+    fs::create_dir_all("/run/sshd").unwrap();
+    let mut sshd = Command::new("/usr/sbin/sshd");
+    cluster.start_process(
+        "sshd",
+        sshd.args(["-D", "-e", "-f"]).arg(cluster.environment.write("sshd", &settings)),
+        &BTreeMap::new(),
+    );
+    wait_for("sshd", || TcpStream::connect(&address).is_ok());
+    let url = |repository| format!("ssh://root@{address}/{repository}");
+    let commit = anna.commit(&[("icefield.star", &declaring("a"))]);
+    assert_has(&anna.git(&["push", &url("shop"), "main"]).stderr, &["✓ shop is as declared"]);
+    assert_has(&anna.ok(&["ls-remote", &url("shop")]), &[&commit]);
+    assert_has(&anna.git(&["push", &url("bank"), "main"]).stderr, &["may use the namespaces shop alone"]);
+    assert_has(&anna.ssh(&["-l", "root"], "id").stderr, &["unrecognized subcommand"]);
+    let stranger = Pusher::new(&cluster.environment, "stranger");
+    assert_has(&stranger.git(&["ls-remote", &url("shop")]).stderr, &["Permission denied"]);
+}
+
+#[test]
+fn a_build_reaches_neither_the_servers_own_ports_nor_a_clouds_metadata() {
+    let mut cluster = cluster("");
+    let [port, _] = endpoint(&mut cluster, "s1");
+    let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
+    let private = TcpListener::bind("127.0.0.1:0").unwrap();
+    private.set_nonblocking(true).unwrap();
+    for (host, reason) in
+        [("127.0.0.1", "refused"), ("10.0.2.2", "unreachable"), ("169.254.169.254", "No route to host")]
+    {
+        let url = format!("http://{host}:{}/x", private.local_addr().unwrap().port());
+        anna.commit(&[("icefield.star", &format!("service(\"web\", run = exec([\"x\"], package = fetch({url:?})))"))]);
+        anna.refused("shop", "main", reason);
+    }
+    assert!(private.accept().is_err());
+}

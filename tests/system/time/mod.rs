@@ -1,0 +1,145 @@
+//! Clocks with the real chrony, gpsd and linuxptp, and the files for them and for flows.
+
+mod files;
+mod sources;
+
+use std::collections::BTreeMap;
+
+use icefield_lab::require;
+use icefield_lab::time::{Chrony, ServerFaults, TimeServer};
+use serde_json::Value;
+
+use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::{TestEnvironment, replicas};
+use crate::system::observe::{busy_service, kpis};
+
+/// Waits until the line of a node in `node list --clocks` has all these parts.
+#[track_caller]
+fn until_listed(environment: &TestEnvironment, node: &str, parts: &[&str]) {
+    let mut last = String::new();
+    wait_for(&format!("{node} to show {parts:?}"), || {
+        let list = environment.run(["node", "list", "--clocks"]).stdout;
+        let line = list.lines().find(|line| line.starts_with(node)).unwrap_or_default();
+        if last != line {
+            eprintln!("{line}");
+            line.clone_into(&mut last);
+        }
+        parts.iter().all(|part| line.contains(part))
+    });
+}
+
+/// Returns a server that is right, and admits to an error of 60 ms. Busy processors do not change the grade of such a clock.
+fn rough_server() -> (TimeServer, ServerFaults) {
+    let faults = ServerFaults { dispersion: 0.06, ..ServerFaults::default() };
+    (TimeServer::start(faults), faults)
+}
+
+const TWO_NODES: &str = r#"
+cluster("c")
+base("timed", time = ntp(["10.0.0.1"]))
+node("n1", base = "timed", cpu = 2, memory = "1GiB")
+node("n2", base = "timed", cpu = 2, memory = "1GiB")
+telemetry(every = "1s")
+"#;
+
+/// Lets a node join whose agent asks the chrony at `address`.
+fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) {
+    let (token, segment) = (cluster.token(&["join-token", "create", "--node", node]), cluster.environment.path(node));
+    let segment = segment.join("shm0").display().to_string();
+    cluster.agent(node, &["s1"], &["--join", &token, "--chrony", &address.to_string(), "--clockbound", &segment]);
+    cluster.until_heard(&[node]);
+}
+
+#[test]
+fn a_service_runs_only_where_the_time_is_good() {
+    require::program("chronyd");
+    let mut cluster = SecureCluster::start();
+    let ((first, faults), (second, _)) = (rough_server(), rough_server());
+    let late = TimeServer::start(ServerFaults { ahead: 3.0, ..faults });
+    let [one, two] = [(); 2].map(|()| Chrony::free_address());
+    let chrony = Chrony::start(one, &first.line(), &[]);
+    let behind = Chrony::start(two, &late.line(), &[]);
+    cluster.terminate("s1");
+    cluster.server("s1", &["--chrony", &one.to_string()]);
+    cluster.until("the server is back", &["member", "list", "--json"], |_| true);
+    join(&mut cluster, "n1", one);
+    join(&mut cluster, "n2", two);
+    until_listed(&cluster.environment, "n1", &["synchronised", " 100ms"]);
+    until_listed(&cluster.environment, "n2", &["synchronised", " 5s"]);
+    assert_eq!(std::fs::metadata(cluster.environment.path("n1/shm0")).unwrap().len(), 80);
+
+    let service =
+        r#"service("stamp", run = exec(["sleep", "600"]), require = {"clock": at_most("500ms")}, drain = "0s")"#;
+    cluster.environment.write("icefield.star", &format!("{TWO_NODES}{service}"));
+    cluster.environment.ok(["apply", "--yes"]);
+    let until_on = |cluster: &SecureCluster, node: Value| {
+        cluster.until(&format!("it is on {node}"), &["status", "--json"], |status| replicas(status)[0]["node"] == node)
+    };
+    let pid = replicas(&until_on(&cluster, "n1".into()))[0]["pid"].clone();
+
+    // Neither a new agent nor a new chrony is a reason to move.
+    cluster.terminate("n1");
+    cluster.agent("n1", &["s1"], &["--chrony", &one.to_string(), "--clockbound", "/dev/null/shm0"]);
+    wait_for("the new agent's first bound", || cluster.read_log("n1").contains("the clock's bound is not published"));
+    drop(chrony);
+    until_listed(&cluster.environment, "n1", &["no chrony", " 100ms"]);
+    // A node has this file from chrony's last run. Without it, the first bound would grow by a second in each second.
+    let drift = cluster.environment.write("drift", "0.0 100.0\n");
+    let _chrony = Chrony::start(one, &format!("driftfile {}\n{}", drift.display(), first.line()), &[]);
+    until_listed(&cluster.environment, "n1", &[" synchronised"]);
+    assert_eq!(replicas(&until_on(&cluster, "n1".into()))[0]["pid"], pid);
+
+    first.set(ServerFaults { dispersion: 0.7, ..faults });
+    let waiting = until_on(&cluster, Value::Null);
+    assert!(replicas(&waiting)[0]["message"].as_str().unwrap().contains("a clock within 500ms"), "{waiting:#}");
+    drop(behind);
+    let _disagreeing = Chrony::start(two, &(second.line() + &late.line()), &[]);
+    until_listed(&cluster.environment, "n2", &["sources disagree"]);
+    late.set(faults);
+    until_on(&cluster, "n2".into());
+
+    let events = cluster.environment.ok(["events"]);
+    let left = events.lines().find(|line| line.contains("n1 no longer has a clock within 500ms"));
+    assert!(left.is_some_and(|line| line.contains("(±")), "{events}");
+}
+
+#[test]
+fn logs_and_deadlines_say_what_the_clocks_leave_open() {
+    require::program("chronyd");
+    let mut cluster = SecureCluster::start();
+    let (server, _) = rough_server();
+    let chrony = Chrony::start(Chrony::free_address(), &server.line(), &[]);
+    for node in ["n1", "n2"] {
+        join(&mut cluster, node, chrony.address);
+        until_listed(&cluster.environment, node, &[" 100ms"]);
+    }
+    // A tenth of the answers takes between 100 and 250 ms, and the two clocks are off by 200 ms together.
+    let web = busy_service(&cluster.environment, r#"deadline_from = "tick""#)
+        .replace(r#"deadline = "100ms""#, r#"deadline = "300ms""#);
+    let tick = r#"service("tick", run = exec(["sh", "-c", "while sleep 0.05; do echo tick; done"]), daemon = True, drain = "0s")"#;
+    cluster.environment.write("icefield.star", &format!("{TWO_NODES}{web}{tick}"));
+    cluster.environment.ok(["apply", "--yes"]);
+    wait_for("the three answers", || {
+        let kpis = kpis(&cluster.environment, "web");
+        let [met, unknowable] = ["in_time", "unknowable"].map(|share| kpis[share].as_f64().unwrap_or(0.0));
+        met > 0.5 && unknowable > 0.09 && met + unknowable > 0.999
+    });
+    assert!(cluster.environment.ok(["kpi", "web"]).contains("% unknowable"));
+    let logs = cluster.environment.ok(["logs", "tick"]);
+    assert!(logs.starts_with("  tick/") && logs.contains("\n~ tick/"), "{logs}");
+    assert_eq!(cluster.environment.json(["logs", "tick", "-n", "1", "--json"])["error"], "100ms");
+}
+
+#[test]
+fn a_clock_that_runs_fast_raises_an_alarm() {
+    require::program("faketime");
+    let mut cluster = SecureCluster::start();
+    cluster.join(&["n1"]);
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    let fast = BTreeMap::from([("LD_PRELOAD".to_owned(), library), ("FAKETIME".to_owned(), "+0 x1.015".to_owned())]);
+    let token = cluster.token(&["join-token", "create", "--node", "n2"]);
+    cluster.agent_in("n2", &["s1"], &["--join", &token], &fast);
+    until_listed(&cluster.environment, "n2", &["% faster than its server's"]);
+    wait_for("its event", || cluster.environment.ok(["events"]).contains("leases allow for 2%"));
+    assert_eq!(cluster.environment.json(["status", "--json"])["troubles"].as_array().unwrap().len(), 1);
+}

@@ -1,0 +1,199 @@
+//! Data that gets another service, another node, or a file outside of the cluster, without losing anything.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use icefield_lab::require;
+use serde_json::Value;
+
+use crate::common::secure::{SecureCluster, wait_for};
+
+const NODES: &str = r#"
+cluster("shop", lease = "2s")
+node("n1", cpu = 2, memory = "1GiB")
+node("n2", cpu = 2, memory = "1GiB")
+"#;
+
+/// A database that writes the next number again and again, and needs a moment to end.
+fn database(name: &str, volume: &str) -> String {
+    let program = "cd $VOLUME_DATA; trap 'sleep 0.5; exit 0' TERM; i=$$(cat log 2> /dev/null | wc -l); \
+                   while true; do i=$$((i + 1)); echo $$i >> log; sleep 0.01; done";
+    format!(
+        "{NODES}\nservice({name:?}, run = exec([\"sh\", \"-c\", {program:?}]), cpu = \"100m\", memory = \"16MiB\", \
+         volumes = {{\"data\": {volume}}})"
+    )
+}
+
+struct Shop {
+    cluster: SecureCluster,
+}
+
+impl Shop {
+    fn start(declared: &str) -> Self {
+        let mut cluster = SecureCluster::start();
+        cluster.join(&["n1", "n2"]);
+        let shop = Self { cluster };
+        shop.apply(declared);
+        shop
+    }
+
+    fn apply(&self, declared: &str) {
+        self.cluster.environment.write("icefield.star", declared);
+        self.ok(&["apply", "icefield.star", "--yes"]);
+    }
+
+    fn plan(&self, declared: &str) -> String {
+        self.cluster.environment.write("next.star", declared);
+        self.cluster.environment.run(["plan", "next.star"]).stdout
+    }
+
+    fn ok(&self, arguments: &[&str]) -> String {
+        self.cluster.environment.ok(arguments)
+    }
+
+    /// Returns the node and the folder of the volumes that a replica uses, by the program's own environment.
+    fn home(&self, service: &str) -> (String, PathBuf) {
+        let is_healthy = |status: &Value| replica(status, service)["state"] == "healthy";
+        let status = self.cluster.until("it is healthy", &["status", "--json"], is_healthy);
+        let folder = self.ok(&["exec", &format!("{service}/0"), "--", "sh", "-c", "echo $VOLUME_DATA"]);
+        (replica(&status, service)["node"].as_str().unwrap().to_owned(), folder.trim().into())
+    }
+}
+
+fn replica<'a>(status: &'a Value, service: &str) -> &'a Value {
+    let services = status["services"].as_array().unwrap();
+    services.iter().find(|one| one["name"] == service).map_or(&Value::Null, |one| &one["replicas"][0])
+}
+
+/// Returns the number of lines in a database's log, which must be all numbers from 1 on.
+fn complete(folder: &std::path::Path) -> usize {
+    let log = fs::read_to_string(folder.join("log")).unwrap_or_default();
+    // The last line may be incomplete.
+    let lines: Vec<&str> = log.split_inclusive('\n').filter(|line| line.ends_with('\n')).collect();
+    for (at, line) in lines.iter().enumerate() {
+        assert_eq!(line.trim(), (at + 1).to_string(), "in {}", folder.display());
+    }
+    lines.len()
+}
+
+#[test]
+fn data_follows_the_service_that_names_it() {
+    let shop = Shop::start(&database("db", "volume()"));
+    let (home, folder) = shop.home("db");
+    let named = database("db", "volume(name = \"orders\")");
+    let plan = shop.plan(&named);
+    assert!(plan.contains(&format!("its data stays on {home}, and is called orders from now on")), "{plan}");
+    let pid = |service: &str| replica(&shop.cluster.environment.json(["status", "--json"]), service)["pid"].clone();
+    let before = pid("db");
+    shop.apply(&named);
+    assert_eq!(pid("db"), before, "a name restarts nothing");
+
+    let renamed = database("postgres", "volume(name = \"orders\")");
+    let plan = shop.plan(&renamed);
+    assert!(plan.contains(&format!("volume postgres/0  takes over the data of db/0 on {home}")), "{plan}");
+    assert!(!plan.contains("its data stays"), "{plan}");
+    shop.apply(&renamed);
+    let written = complete(&folder);
+    assert_eq!(shop.home("postgres"), (home.clone(), folder.clone()));
+    wait_for("new data", || complete(&folder) > written);
+
+    // Another service of the first name gets a folder of its own.
+    let other = database("db", "volume()").replace(NODES, "");
+    let other = other.trim();
+    shop.apply(&format!("{renamed}\n{other}"));
+    assert_ne!(shop.home("db").1, folder);
+    complete(&folder);
+    let taken = format!("{renamed}\n{}", other.replace("volume()", "volume(name = \"orders\")"));
+    shop.cluster.environment.write("taken.star", &taken);
+    let refused = shop.cluster.environment.run(["check", "taken.star"]);
+    assert!(
+        refused.code != Some(0) && refused.stderr.contains("two services claim the data \"orders\""),
+        "{refused:#?}"
+    );
+}
+
+#[test]
+fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
+    let shop = Shop::start(&database("db", "volume()"));
+    let (home, folder) = shop.home("db");
+    let other = if home == "n1" { "n2" } else { "n1" };
+    wait_for("some data", || complete(&folder) > 20);
+    for (node, expected) in [("n9", "no node n9 is declared"), (home.as_str(), "already")] {
+        let refused = shop.cluster.environment.run(["volume", "move", "db/0", node, "--yes"]);
+        assert!(refused.code == Some(1) && refused.stderr.contains(expected), "{refused:#?}");
+    }
+    shop.ok(&["node", "cordon", other]);
+    let refused = shop.cluster.environment.run(["volume", "move", "db/0", other, "--yes"]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("cannot run on"), "{refused:#?}");
+    shop.ok(&["node", "uncordon", other]);
+
+    let reported = shop.ok(&["volume", "move", "db/0", other, "--yes"]);
+    assert!(
+        reported.contains(&format!("the volumes of db/0 are on {other}")) && reported.contains("it was down for"),
+        "{reported}"
+    );
+    let (node, moved) = shop.home("db");
+    assert_eq!(node, other);
+    let (old, new) = (complete(&folder), complete(&moved));
+    wait_for("new data", || complete(&moved) > new);
+    assert!(old > 20 && new >= old, "{old} {new}");
+    assert_eq!(complete(&folder), old, "the original stays as it was");
+    let list = shop.ok(&["volume", "list"]);
+    assert!(list.contains("moved to another node; this is the original"), "{list}");
+
+    let file = shop.cluster.environment.path("db.tar");
+    let file = file.to_str().unwrap();
+    let saved = shop.cluster.environment.run(["volume", "export", "db/0", file]);
+    assert!(saved.code == Some(0) && saved.stderr.contains("db/0 was stopped for"), "{saved:#?}");
+    let listed = Command::new("tar").args(["-tf", file]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&listed.stdout), "data\ndata/log\n");
+    let saved = Command::new("tar").args(["-xOf", file, "data/log"]).output().unwrap().stdout.len();
+    let refused = shop.cluster.environment.run(["volume", "import", "db/0", file]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("--replace"), "{refused:#?}");
+    wait_for("more data than is saved", || fs::metadata(moved.join("log")).unwrap().len() > saved as u64 + 1_000);
+    shop.ok(&["volume", "import", "db/0", file, "--replace"]);
+    assert!(fs::metadata(moved.join("log")).unwrap().len() < saved as u64 + 900, "it goes on from what was saved");
+    complete(&moved);
+}
+
+#[test]
+fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
+    let mut shop = Shop::start(&database("db", "volume()"));
+    let (home, folder) = shop.home("db");
+    let other = if home == "n1" { "n2" } else { "n1" };
+    // The database needs half a second to end, so nothing can be copied before this.
+    shop.ok(&["volume", "move", "db/0", other, "--yes", "--no-wait"]);
+    shop.cluster.kill(other);
+    shop.cluster.until("the move is given up", &["volume", "list", "--json"], |list| {
+        list["volumes"].as_array().is_some_and(|volumes| volumes.iter().all(|volume| volume["moving"].is_null()))
+    });
+    assert_eq!(shop.home("db"), (home.clone(), folder.clone()));
+    let events = shop.ok(&["events"]);
+    assert!(events.contains(&format!("its volumes stay on {home}: {other} is gone")), "{events}");
+
+    shop.cluster.agent(other, &["s1"], &[]);
+    let is_back = |list: &Value| list["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready");
+    shop.cluster.until("the node is back", &["node", "list", "--json"], is_back);
+    shop.ok(&["volume", "move", "db/0", other, "--yes"]);
+    let (node, moved) = shop.home("db");
+    assert_eq!(node, other);
+    assert!(complete(&moved) >= complete(&folder));
+}
+
+#[test]
+fn a_database_goes_on_with_its_data_on_another_node() {
+    require::root();
+    require::program("psql");
+    let node = "node(\"n1\", cpu = 2, memory = \"2GiB\")";
+    let shop = Shop::start(&crate::system::users::FILE.replace(node, &format!("{node}\n{}", node.replace("n1", "n2"))));
+    let (home, _) = shop.home("db");
+    let sql = |text: &str| {
+        let command = format!("psql -h \"$VOLUME_DATA\" -p \"$PORT_SQL\" -tAc '{text}' postgres");
+        shop.ok(&["exec", "db/0", "--", "sh", "-c", &command])
+    };
+    sql("create table orders as select generate_series(1, 10000) as number");
+    shop.ok(&["volume", "move", "db/0", if home == "n1" { "n2" } else { "n1" }, "--yes"]);
+    assert_ne!(shop.home("db").0, home);
+    assert_eq!(sql("select count(*), sum(number) from orders").trim(), "10000|50005000");
+}
