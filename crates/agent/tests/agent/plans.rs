@@ -28,9 +28,9 @@ async fn an_older_generation_is_refused() {
     let pid = fixture.healthy("web/0").await;
     for restarted in [false, true] {
         fixture.want(3, &[]);
-        let beat = fixture.cluster.heartbeat(|beat| beat.message.is_some()).await;
         let expected = "generation 3 is refused: this node has already taken up generation 5";
-        assert!(beat.message.unwrap().contains(expected));
+        let beat =
+            fixture.cluster.heartbeat(|beat| beat.message.as_ref().is_some_and(|text| text.contains(expected))).await;
         assert_eq!(beat.generation.get(), 5);
         assert!(runs(pid), "restarted: {restarted}");
         fixture.shut_down(Shutdown::Leave).await;
