@@ -142,6 +142,11 @@ fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) 
     if method == Method::HEAD {
         return false;
     }
+    // The same goes for a body that is announced although the status forbids one.
+    let forbids_body = matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+    if forbids_body && announces_body(response.headers()) {
+        return false;
+    }
     // Some leave a body unread if they do not expect or accept it, and then parse it as the start of the next request.
     let expects_body = matches!(*method, Method::POST | Method::PUT | Method::PATCH);
     if has_body && !(expects_body && response.status().is_success()) {
@@ -152,6 +157,11 @@ fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) 
         return false;
     }
     response.version() == Version::HTTP_11 && !response.status().is_informational()
+}
+
+fn announces_body(headers: &HeaderMap) -> bool {
+    headers.contains_key(TRANSFER_ENCODING)
+        || tokens(headers, &CONTENT_LENGTH).any(|length| parse_length(length) != Some(0))
 }
 
 /// Rejects the framing headers that hyper accepts but a proxy cannot forward.

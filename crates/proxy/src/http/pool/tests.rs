@@ -156,7 +156,7 @@ fn a_connection_is_reused_after_a_complete_exchange() {
     assert_reuse(GET, OK, true);
     assert_reuse(GET, "HTTP/1.1 404 -\r\nContent-Length: 2, 2\r\n\r\nab", true);
     assert_reuse(GET, "HTTP/1.1 103 -\r\n\r\nHTTP/1.1 204 -\r\n\r\n", true);
-    assert_reuse(GET, "HTTP/1.1 304 -\r\nContent-Length: 9\r\n\r\n", true);
+    assert_reuse(GET, "HTTP/1.1 304 -\r\nContent-Length: 0\r\n\r\n", true);
     assert_reuse(GET, &format!("{CHUNKED}1\r\na\r\n0\r\nA: b\r\n\r\n"), true);
     assert_reuse(&format!("{CHUNKED_POST}1\r\na\r\n0\r\n\r\n"), OK, true);
 }
@@ -168,6 +168,9 @@ fn a_connection_is_closed_after_a_doubtful_or_final_response() {
         "HTTP/1.1 204 -\r\nConnection: a, Close\r\n\r\n",
         "HTTP/1.1 204 -\r\nConnection: close\r\nConnection: keep-alive\r\n\r\n",
         "HTTP/1.0 204 -\r\nConnection: keep-alive\r\n\r\n",
+        "HTTP/1.1 204 -\r\nContent-Length: 9\r\n\r\n",
+        "HTTP/1.1 304 -\r\nContent-Length: 9\r\n\r\n",
+        "HTTP/1.1 304 -\r\nTransfer-Encoding: chunked\r\n\r\n",
         "HTTP/1.1 101 -\r\n\r\n",
         "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     ] {
