@@ -28,7 +28,7 @@ def call(service, path, body=None, password=None):
     for url in urls:
         request = urllib.request.Request(url + path, data=data, headers=headers)
         try:
-            with urllib.request.urlopen(request, timeout=2) as answer:
+            with urllib.request.urlopen(request, timeout=10) as answer:
                 return json.load(answer)
         except urllib.error.HTTPError as refusal:
             text = refusal.read().decode().strip()

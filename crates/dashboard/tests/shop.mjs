@@ -2,13 +2,20 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { setTimeout } from "node:timers/promises";
 import { DESKTOP, PHONE, card, file, icefield, inspect, launch, open, picture, sees } from "./browser.mjs";
 
 const [dashboard, shop] = process.argv.slice(2);
 const browser = await launch();
 const page = await open(browser, [new URL(dashboard).origin]);
 const visit = (path) => fetch(new URL(path, shop)).then((answer) => answer.status, () => 0);
-const customers = setInterval(() => visit(Math.random() < 0.5 ? "/order/ice" : "/orders"), 150);
+// One request at a time: at a fixed rate, requests would pile up on a busy machine until they time out.
+let shopping = true;
+const customer = (async () => {
+  for (let count = 0; shopping; count++) {
+    await Promise.all([visit(count % 2 ? "/orders" : "/order/ice"), setTimeout(150)]);
+  }
+})();
 
 await page.goto(dashboard);
 await sees(page, "All is well");
@@ -48,7 +55,8 @@ await sees(page.getByRole("dialog"), "batch/worker");
 await page.getByRole("dialog").getByRole("button", { name: "Undo this upgrade" }).click();
 await card(page, "Version and rollout").locator(".pill:visible", { hasText: "rolled back" }).waitFor();
 assert.equal(await visit("/order/ice"), 200);
-clearInterval(customers);
+shopping = false;
+await customer;
 
 for (const [link, text] of [["Objectives", "checkout"], ["Activity", "undone"]]) {
   await page.getByRole("link", { name: link }).click();
