@@ -120,6 +120,12 @@ impl Git {
         Ok(answer.lines().filter_map(|line| line.strip_suffix(" commit")?.parse().ok()).collect())
     }
 
+    /// Returns true if `ancestor` is in this repository, and is `commit` or in its history.
+    pub(crate) fn is_ancestor(&self, ancestor: &CommitId, commit: &CommitId) -> io::Result<bool> {
+        let mut command = self.command(["merge-base", "--is-ancestor", ancestor.as_str(), commit.as_str()]);
+        Ok(command.output()?.status.success())
+    }
+
     /// Checks the files of a commit, and writes them into the new folder `to`.
     ///
     /// # Errors

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use icefield_api::operations::{ChangeRepository, GetReleases, GetRepository, ListServers};
-use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep, StoredPack};
-use icefield_cache::{Packages, Source, StoreDir, UnpackedPackages};
+use icefield_api::operations::{ChangeRepository, GetReleases, GetRepository};
+use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep};
+use icefield_cache::{Packages, StoreDir};
 use icefield_client::ClientError;
 use icefield_spec::{DeclarationName, Name, RepositoryName, StorePath};
 
 use crate::folders::{random, remove_tree};
-use crate::git::{HARMLESS, run};
-use crate::{Git, Lease, PushError, Session};
+use crate::git::run;
+use crate::objects::{Objects, move_into_cache};
+use crate::{Lease, PushError, Session};
 
 /// The number of packs from which on they are made one.
 const PACKS: usize = 32;
@@ -115,7 +115,7 @@ impl<'a> KeptRepository<'a> {
     /// # Errors
     /// Its objects cannot be fetched.
     pub fn has_commit(&self, commit: &CommitId) -> Result<bool, PushError> {
-        Ok(!self.open()?.commits([commit])?.is_empty())
+        Ok(!self.open()?.git.commits([commit])?.is_empty())
     }
 
     fn change(&mut self, step: RepositoryStep) -> Result<(), ClientError> {
@@ -125,50 +125,25 @@ impl<'a> KeptRepository<'a> {
     }
 
     /// Returns a temporary repository with all objects, and removes the packs from the cache that are no longer used.
-    pub(crate) fn open(&self) -> Result<Git, PushError> {
+    pub(crate) fn open(&self) -> Result<Objects, PushError> {
         for entry in fs::read_dir(self.session.folders.packs(&self.name)?)?.flatten() {
             if !self.record.packs.iter().any(|pack| entry.file_name() == pack.path.base_name()) {
                 remove_tree(&entry.path());
             }
         }
-        open(self.session, &self.name, &self.record)
+        Objects::fetch(self.session, &self.name, &self.record)
     }
 
-    /// Checks the pack that has arrived in the folder `staged`, and adds it to `git`. `shallow` are the commits whose parents the
-    /// client lacks. Returns those whose parents the repository now lacks.
-    pub(crate) fn index(
-        &self,
-        git: &Git,
-        staged: &Path,
-        shallow: &BTreeSet<CommitId>,
-    ) -> Result<BTreeSet<CommitId>, PushError> {
-        let mut all = self.record.shallow.clone();
-        all.extend(shallow.difference(&git.commits(shallow)?).cloned());
-        git.set_shallow(&all)?;
-        let ignored: Vec<String> = HARMLESS.iter().map(|check| format!("{check}=ignore")).collect();
-        let mut command = git.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
-        command.arg(staged.join("incoming.pack"));
-        let hash = run(command, &[], "accept these objects")?;
-        for ending in ["pack", "idx"] {
-            fs::rename(
-                staged.join(format!("incoming.{ending}")),
-                staged.join(format!("pack-{}.{ending}", hash.trim())),
-            )?;
-        }
-        git.link_packs(staged)?;
-        git.commits(&all)
-    }
-
-    /// Gives the pack in `staged` to the cluster. If there are many packs, or the user's quota is used up, it stores one pack with
-    /// what the branches, their past releases and `new` need instead.
+    /// Gives the pack in `staged` to the cluster. If there are many packs or lost ones, or the user's quota is used up, it stores
+    /// one pack with what the branches, their past releases and `new` need instead.
     pub(crate) fn store(
         &mut self,
-        git: &Git,
+        Objects { git, available, .. }: &Objects,
         (staged, shallow): (&Path, BTreeSet<CommitId>),
         new: &[&CommitId],
         send: SendPackage<'_>,
     ) -> Result<(), PushError> {
-        if self.record.packs.len() < PACKS && shallow.len() < SHALLOW {
+        if available.packs == self.record.packs && available.packs.len() < PACKS && shallow.len() < SHALLOW {
             match self.store_pack(staged, shallow.clone(), false, send) {
                 Err(PushError::Cluster(ClientError::Refused(body))) if body.code == ErrorCode::TooLarge => {}
                 stored => return stored,
@@ -206,7 +181,7 @@ impl<'a> KeptRepository<'a> {
         send(&path)?;
         self.change(RepositoryStep::Store { path: path.clone(), bytes, replaces, shallow })?;
         // The cache only saves a download.
-        let _ = fs::rename(folder, self.session.folders.packs(&self.name)?.join(path.base_name()));
+        let _ = move_into_cache(folder, &self.session.folders.packs(&self.name)?.join(path.base_name()));
         Ok(())
     }
 }
@@ -227,45 +202,4 @@ impl Drop for KeptRepository<'_> {
 /// Returns the cluster's record of a repository; an empty one if it does not exist.
 pub(crate) fn read_record(session: &Session, name: &RepositoryName) -> Result<Repository, PushError> {
     Ok(session.wait(session.client.call(GetRepository, [name], &()))?)
-}
-
-/// Returns a temporary repository with the objects and branches of `record`.
-pub(crate) fn open(session: &Session, name: &RepositoryName, record: &Repository) -> Result<Git, PushError> {
-    let (git, cache) = (session.new_repository()?, session.folders.packs(name)?);
-    for pack in &record.packs {
-        let cached = cache.join(pack.path.base_name());
-        if git.link_packs(&cached).is_err() {
-            let fetched = fetch(session, pack)?;
-            git.link_packs(&fetched)?;
-            // Another session may have been faster.
-            let _ = fs::rename(fetched, cached);
-        }
-    }
-    git.set_branches(&record.branches)?;
-    git.set_shallow(&record.shallow)?;
-    Ok(git)
-}
-
-/// Gets a pack from the first server that has it. Returns the folder with its files.
-fn fetch(session: &Session, pack: &StoredPack) -> Result<PathBuf, PushError> {
-    let failed = std::io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
-    let packages = Packages::open(session.packages()).map_err(|error| failed(error.into()))?;
-    let path = StoreDir::packages().path(pack.path.as_str()).map_err(|error| failed(error.into()))?;
-    let source = |url: &String| {
-        Source::new(format!("{url}/v1/packages"), session.connections.http.clone()).with_query("stale=true")
-    };
-    let mut servers = session.connections.servers.clone();
-    servers
-        .extend(session.wait(session.client.call(ListServers, [], &()))?.servers.into_iter().map(|server| server.api));
-    session
-        .wait(packages.fetch(path.hash(), servers.iter().map(source).collect()))
-        .map_err(|error| failed(error.into()))?;
-    let lost = "no server that answers has all objects of this repository; after a restore from a backup, delete its branches \
-                and push them again";
-    let (nar, _) = packages.open_nar(&path)?.ok_or_else(|| PushError::refused(lost))?;
-    let unpacked = UnpackedPackages::new(session.new_path("fetched"));
-    unpacked.add("pack", nar)?;
-    // A folder can be moved only if it can be written.
-    fs::set_permissions(unpacked.path("pack"), fs::Permissions::from_mode(0o755))?;
-    Ok(unpacked.path("pack"))
 }

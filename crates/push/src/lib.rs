@@ -38,6 +38,7 @@ mod folders;
 pub mod fuzz;
 mod git;
 mod kept;
+mod objects;
 mod propose;
 mod receive;
 mod remote;

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flate2::read::GzDecoder;
-use icefield_api::{BranchName, CommitId, Line};
+use icefield_api::{BranchName, CommitId, Line, Repository};
 use icefield_cache::LARGEST_PACKAGE;
 use icefield_spec::{Bytes, DeclarationName, RepositoryName, StorePath};
 
 use crate::folders::remove_tree;
-use crate::kept::{self, read_record};
+use crate::kept::read_record;
+use crate::objects::Objects;
 use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
 use crate::{
     Git, GitPhase, GitRequest, GitService, KeptRepository, Lease, Progress, PushError, Session, declaration_of, tree,
@@ -125,7 +126,12 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
     if record.branches.is_empty() {
         return Err(PushError::refused(format!("there is no repository {name}; the first push creates it")));
     }
-    let git = kept::open(session, name, &record)?;
+    let Objects { git, available, .. } = Objects::fetch(session, name, &record)?;
+    if available.branches.is_empty() {
+        return Err(PushError::refused(format!(
+            "no server has the objects of {name}, as after a restore; push it again"
+        )));
+    }
     let mut command = git.command(["upload-pack", "--strict", "--timeout=600"]);
     command.env("GIT_PROTOCOL", if request.version_2 { "version=2" } else { "" });
     match request.phase {
@@ -153,12 +159,17 @@ fn receive(
     deployer: &dyn Deployer,
 ) -> Result<(), PushError> {
     let record = read_record(session, name)?;
+    // While the objects cannot be fetched, branches can still be deleted.
+    let branches = || match Objects::fetch(session, name, &record) {
+        Ok(objects) => advertisement(&objects.available),
+        Err(_) => advertisement(&record),
+    };
     let mut input: Box<dyn BufRead> = match request.phase {
-        GitPhase::Advertise => return Ok(write(&[service_line(request), advertisement(&record)].concat())?),
+        GitPhase::Advertise => return Ok(write(&[service_line(request), branches()].concat())?),
         GitPhase::Answer { gzip: true } => Box::new(BufReader::new(GzDecoder::new(io::stdin().lock()))),
         GitPhase::Answer { gzip: false } => Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock())),
         GitPhase::Whole => {
-            write(&advertisement(&record))?;
+            write(&branches())?;
             Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock()))
         }
     };
@@ -213,38 +224,56 @@ impl Push<'_> {
     fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<Verdict>, PushError> {
         let waiting = |ahead| self.progress.say(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
         let mut kept = KeptRepository::enter(self.session, self.name, waiting)?;
-        // Deleting needs no objects, so it works even if they are lost.
-        let git = if request.has_pack() { kept.open()? } else { self.session.new_repository()? };
-        let shallow = staged.map(|staged| kept.index(&git, staged, &request.shallow)).transpose()?;
-        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&kept, &git, update)).collect();
+        let objects = match kept.open() {
+            // Deleting needs no objects.
+            Err(_) if !request.has_pack() => Objects::fetch(self.session, self.name, &Repository::default())?,
+            opened => opened?,
+        };
+        let shallow = staged.map(|staged| objects.index(staged, &request.shallow)).transpose()?;
+        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&kept, &objects, update)).collect();
         let good = request.updates.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
         let new: Vec<&CommitId> = good.filter_map(|(update, _)| update.to.as_ref()).collect();
         if let Some(pack) = staged.zip(shallow).filter(|_| !new.is_empty() && !self.options.dry_run) {
-            kept.store(&git, pack, &new, &|package| self.deployer.send(package))?;
+            kept.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
         }
         let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {
             let to = update.to.as_ref().map_or("deleted", CommitId::short);
             let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
             self.progress.say(&format!("── {}: {to}", name.as_str()));
-            let done = checked.and_then(|branch| self.deploy(&mut kept, &git, &branch, update.to.as_ref()));
+            let done = checked.and_then(|branch| self.deploy(&mut kept, &objects.git, &branch, update.to.as_ref()));
             done.unwrap_or_else(|error| refuse(self.progress, &error))
         };
         Ok(request.updates.iter().zip(checked).map(verdict).collect())
     }
 
     /// Checks an update without running anything of it. Returns its branch.
-    fn check(&self, kept: &KeptRepository<'_>, git: &Git, update: &RefUpdate) -> Result<BranchName, PushError> {
+    fn check(&self, kept: &KeptRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
         let branch = update.branch()?;
-        if kept.record.branches.get(&branch) != update.from.as_ref() {
+        let current = kept.record.branches.get(&branch);
+        let is_lost = objects.lost_branches.contains(&branch);
+        if !is_lost && current != update.from.as_ref() {
             return Err(PushError::refused("another push has moved the branch meanwhile; fetch first"));
         }
-        match &update.to {
+        let Some(commit) = &update.to else {
             // Otherwise the name of a branch that never existed could remove a declaration.
-            None if update.from.is_none() => Err(PushError::refused("there is no such branch")),
-            None => Ok(branch),
-            Some(commit) if git.commits([commit])?.is_empty() => Err(PushError::refused("a branch must name a commit")),
-            Some(commit) => tree::check(git, commit).map(|()| branch),
+            return if current.is_some() { Ok(branch) } else { Err(PushError::refused("there is no such branch")) };
+        };
+        if objects.git.commits([commit])?.is_empty() {
+            return Err(PushError::refused("a branch must name a commit"));
         }
+        // Git refuses a push that is no fast-forward only if it can see the branch.
+        if let Some(current) = current
+            && is_lost
+            && !self.options.confirm
+            && !objects.git.is_ancestor(current, commit)?
+        {
+            return Err(PushError::refused(format!(
+                "this push does not contain the running commit {}; push from a clone that has it, or add `-o confirm`",
+                current.short()
+            )));
+        }
+        tree::check(&objects.git, commit)?;
+        Ok(branch)
     }
 
     fn deploy(

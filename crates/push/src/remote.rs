@@ -123,9 +123,7 @@ impl<'a> Remote<'a> {
         }
         let mut commits = commit.to_string();
         if let Some(applied) = applied {
-            if run(self.git.command(["merge-base", "--is-ancestor", applied.as_str(), commit.as_str()]), &[], "compare")
-                .is_err()
-            {
+            if !self.git.is_ancestor(applied, commit)? {
                 return Err(PushError::refused(format!(
                     "{} does not come after {}, which is in force\nif the history was rewritten on purpose, run `icefield follow` again",
                     commit.short(),

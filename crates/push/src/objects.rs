@@ -1,0 +1,112 @@
+//! The objects of a repository: fetched from the servers, and cached by the endpoint.
+//!
+//! A backup of the cluster has a repository's branches, but not its objects. After a restore, these branches are *lost*: they
+//! keep running, but clients do not see them, so the next push sends all their objects again.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use icefield_api::operations::ListServers;
+use icefield_api::{BranchName, CommitId, Repository, StoredPack};
+use icefield_cache::{Packages, Source, StoreDir, UnpackedPackages};
+use icefield_spec::RepositoryName;
+
+use crate::git::{HARMLESS, run};
+use crate::{Git, PushError, Session};
+
+/// A temporary copy of a repository.
+pub(crate) struct Objects {
+    pub(crate) git: Git,
+    /// The cluster's record, without the packs and branches that are lost.
+    pub(crate) available: Repository,
+    pub(crate) lost_branches: BTreeSet<BranchName>,
+}
+
+impl Objects {
+    /// Copies the repository that `record` describes.
+    ///
+    /// # Errors
+    /// A pack cannot be fetched. It counts as lost only if every server responds that it does not have it.
+    pub(crate) fn fetch(session: &Session, name: &RepositoryName, record: &Repository) -> Result<Self, PushError> {
+        let mut git = session.new_repository()?;
+        let mut available = record.clone();
+        for pack in &record.packs {
+            let cached = session.folders.packs(name)?.join(pack.path.base_name());
+            if git.link_packs(&cached).is_ok() {
+                continue;
+            }
+            let Some(fetched) = fetch_pack(session, pack)? else {
+                // Any of the other packs may refer to its objects.
+                git = session.new_repository()?;
+                available.packs.clear();
+                available.shallow.clear();
+                break;
+            };
+            git.link_packs(&fetched)?;
+            // Another session may have been faster.
+            let _ = move_into_cache(&fetched, &cached);
+        }
+        git.set_shallow(&available.shallow)?;
+        let commits = git.commits(available.branches.values())?;
+        let lost = available.branches.extract_if(.., |_, commit| !commits.contains(commit));
+        let lost_branches = lost.map(|(branch, _)| branch).collect();
+        git.set_branches(&available.branches)?;
+        Ok(Self { git, available, lost_branches })
+    }
+
+    /// Checks the pack that has arrived in the directory `staged`, and adds it. `shallow` are the commits whose parents the
+    /// client lacks. Returns those whose parents the repository now lacks.
+    pub(crate) fn index(&self, staged: &Path, shallow: &BTreeSet<CommitId>) -> Result<BTreeSet<CommitId>, PushError> {
+        let git = &self.git;
+        let mut all = self.available.shallow.clone();
+        all.extend(shallow.difference(&git.commits(shallow)?).cloned());
+        git.set_shallow(&all)?;
+        let ignored: Vec<String> = HARMLESS.iter().map(|check| format!("{check}=ignore")).collect();
+        let mut command = git.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
+        command.arg(staged.join("incoming.pack"));
+        let hash = run(command, &[], "accept these objects")?;
+        for ending in ["pack", "idx"] {
+            fs::rename(
+                staged.join(format!("incoming.{ending}")),
+                staged.join(format!("pack-{}.{ending}", hash.trim())),
+            )?;
+        }
+        git.link_packs(staged)?;
+        git.commits(&all)
+    }
+}
+
+/// Renames the directory of a pack to `cached`. The cache is trusted, so the files are flushed first: after a power cut,
+/// they are complete or absent.
+pub(crate) fn move_into_cache(directory: &Path, cached: &Path) -> io::Result<()> {
+    for file in fs::read_dir(directory)? {
+        File::open(file?.path())?.sync_all()?;
+    }
+    File::open(directory)?.sync_all()?;
+    fs::rename(directory, cached)
+}
+
+/// Gets a pack from the first server that has it. Returns the directory with its files, or `None` if no server has it.
+fn fetch_pack(session: &Session, pack: &StoredPack) -> Result<Option<PathBuf>, PushError> {
+    let failed = io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
+    let packages = Packages::open(session.packages()).map_err(|error| failed(error.into()))?;
+    let path = StoreDir::packages().path(pack.path.as_str()).map_err(|error| failed(error.into()))?;
+    let source = |url: &String| {
+        Source::new(format!("{url}/v1/packages"), session.connections.http.clone()).with_query("stale=true")
+    };
+    let mut servers = session.connections.servers.clone();
+    servers
+        .extend(session.wait(session.client.call(ListServers, [], &()))?.servers.into_iter().map(|server| server.api));
+    session
+        .wait(packages.fetch(path.hash(), servers.iter().map(source).collect()))
+        .map_err(|error| failed(error.into()))?;
+    let Some((nar, _)) = packages.open_nar(&path)? else { return Ok(None) };
+    let unpacked = UnpackedPackages::new(session.new_path("fetched"));
+    unpacked.add("pack", nar)?;
+    // A directory can be moved only if it can be written.
+    fs::set_permissions(unpacked.path("pack"), fs::Permissions::from_mode(0o755))?;
+    Ok(Some(unpacked.path("pack")))
+}
