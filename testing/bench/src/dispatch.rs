@@ -1,9 +1,9 @@
 //! The measurement of each subcommand.
 
 use crate::{
-    Bench, Failure, Figure, abuse, activation, agent_idle, bridge, cache, compile, day, dev_start, dns, drivers, files,
-    leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes, replica_kill, right_size,
-    roadef, rollout, scale, sim, stall, stop, time, traffic,
+    Bench, Failure, Figure, abuse, activation, agent_idle, bridge, cache, compile, dev_start, dns, drivers, failover,
+    files, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes, replica_kill,
+    right_size, roadef, rollout, scale, sim, stall, stop, time, traffic,
 };
 
 /// Measures the figure that `bench` names, and prints it.
@@ -16,7 +16,8 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::DevStart { runs } => print(common, &dev_start::measure(common, *runs)?),
             Figure::ReplicaKill { runs } => print(common, &replica_kill::measure(common, *runs).await?),
             Figure::NodeKill { runs } => print(common, &node_kill::measure(common, *runs).await?),
-            Figure::Failover(arguments) => print(common, &day::failover::measure(common, *arguments)?),
+            Figure::Failover(arguments) => print(common, &failover::measure(common, *arguments)?),
+            Figure::FailoverProgram => failover::serve(),
             Figure::Stall { runs, seed } => {
                 let stall = stall::measure(common, *runs, *seed).await?;
                 print(common, &stall)?;
@@ -92,12 +93,6 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::Time(arguments) => print(common, &time::measure(common, arguments).await?),
             Figure::Quantum(arguments) => print(common, &crate::quantum::measure(arguments).await?),
             Figure::Roadef(roadef) => print(common, &roadef::measure(roadef)?),
-            Figure::Day(arguments) => {
-                let day = day::live(common, arguments)?;
-                print(common, &day)?;
-                if day.met { Ok(()) } else { Err("the day missed its goals".into()) }
-            }
-            Figure::DayProgram(program) => day::serve(program),
             Figure::Sim(sim) => {
                 let figure = sim::measure(sim)?;
                 print(common, &figure)?;

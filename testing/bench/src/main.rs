@@ -8,12 +8,12 @@ mod bridge;
 mod cache;
 mod compile;
 mod connection;
-mod day;
 mod dev_cluster;
 mod dev_start;
 mod dispatch;
 mod dns;
 mod drivers;
+mod failover;
 mod figure;
 mod files;
 mod leader_kill;
@@ -96,7 +96,9 @@ enum Figure {
         runs: usize,
     },
     /// Nodes in network namespaces whose cables are pulled, or whose agents stall: goal p99 1 s, and no false alarm
-    Failover(day::failover::FailoverArguments),
+    Failover(failover::FailoverArguments),
+    #[command(hide = true)]
+    FailoverProgram,
     /// Agents and servers that are paused for up to a second: goal no node is declared lost for it
     Stall {
         /// Number of pauses
@@ -300,12 +302,6 @@ enum Figure {
     Talk(placement::TalkArguments),
     /// Better assignments for an instance of ROADEF/EURO 2012, Google's machine reassignment problem
     Roadef(roadef::Roadef),
-    /// A day of operations on three servers and five nodes, each a machine of its own, while clients call all the time:
-    /// goal only calls to machines that break down fail, nothing is lost, and the cluster is as declared after each
-    /// operation; exit code 1 otherwise. Needs root and `ip`
-    Day(day::DayArguments),
-    #[command(hide = true)]
-    DayProgram(day::Program),
     /// The whole control plane under simulated faults, one run for each seed: goal no invariant broken in 100,000 runs
     Sim(sim::Sim),
 }

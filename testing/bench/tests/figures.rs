@@ -43,16 +43,6 @@ fn whatever_is_killed_the_old_or_the_new_system_is_there_as_a_whole() {
     );
 }
 
-/// Runs the short version of an operator's day, which takes some minutes.
-#[test]
-fn a_day_of_operations_loses_nothing() {
-    require::root();
-    require::programs(&["ip", "nft"]);
-    let day = measure(&["day", "--short"]);
-    assert_eq!((&day["met"], &day["failed_without_excuse"]), (&true.into(), &0.into()), "{day:#}");
-    assert!(day["calls"]["calls"].as_u64() > Some(0) && day["counted"].as_u64() > Some(0), "{day:#}");
-}
-
 #[test]
 fn error_bounds_contain_the_true_time() {
     require::program("chronyd");

@@ -1,7 +1,7 @@
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -108,35 +108,6 @@ impl Program {
         kill_process(self.inside, Signal::CONT)?;
         // `nsenter` stops together with its child.
         Ok(kill_process(Pid::from_child(&self.outside), Signal::CONT)?)
-    }
-
-    /// Sends the program a signal and waits until it has ended.
-    ///
-    /// # Errors
-    /// The program still runs after `patience`.
-    pub fn end(mut self, signal: Signal, patience: Duration) -> io::Result<ExitStatus> {
-        if self.outside.try_wait()?.is_none() {
-            // The program may have just ended by itself.
-            let _ = kill_process(self.inside, signal);
-        }
-        self.wait(patience)
-    }
-
-    /// Waits until the program has ended by itself.
-    ///
-    /// # Errors
-    /// The program still runs after `patience`.
-    pub fn wait(&mut self, patience: Duration) -> io::Result<ExitStatus> {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.outside.try_wait()? {
-                return Ok(status);
-            }
-            if start.elapsed() > patience {
-                return Err(io::Error::other(format!("a program does not end within {patience:?}")));
-            }
-            sleep(Duration::from_millis(5));
-        }
     }
 }
 

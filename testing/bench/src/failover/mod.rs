@@ -1,5 +1,8 @@
 //! Failover of nodes that are machines of their own: cables that are pulled, and agents that stand still.
 
+mod fleet;
+mod program;
+
 use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -7,12 +10,14 @@ use std::time::{Duration, Instant};
 use icefield_api::{Events, NodeState, ReplicaState, Status};
 use serde::Serialize;
 
-use super::declaration::NODES;
-use super::fleet::Fleet;
+use self::fleet::Fleet;
+pub(crate) use self::program::serve;
 use crate::dev_cluster::binary;
 use crate::figure::Times;
 use crate::random::Random;
 use crate::{Common, Failure};
+
+const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
 /// The numbers of faults.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -84,7 +89,7 @@ fn start(common: &Common) -> Result<Fleet, Failure> {
     std::fs::copy(std::env::current_exe()?, &program)?;
     let nodes: String = NODES.map(|node| format!("node(\"{node}\", cpu = 2, memory = \"1GiB\")\n")).concat();
     let service = format!(
-        r#"service("web", run = exec(["{}", "day-program", "web", "--release", "1"]), replicas = 3, env = {{"KEY": "1"}},
+        r#"service("web", run = exec(["{}", "failover-program"]), replicas = 3,
     cpu = "50m", memory = "32MiB", ports = {{"http": dynamic()}}, health = http("/", port = "http"), spread = [spread("node")])"#,
         program.display()
     );

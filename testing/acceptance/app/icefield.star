@@ -1,0 +1,39 @@
+# The application of the acceptance suite. Each release changes a file of the directory web/.
+
+cluster("shop")
+
+service("db",
+    run = exec(["sh", "$FILE_DB_SH"]),
+    files = [file("db.sh", content = text_file("db.sh")), file("password", content = secret("db-password"))],
+    volumes = {"data": volume()},
+    ports = {"sql": dynamic()},
+    memory = "256MiB",
+    health = tcp("sql"),
+)
+
+connection = file("pg_service.conf", content = template(text_file("pg_service.conf")))
+client = {"PGSERVICEFILE": "$FILE_PG_SERVICE_CONF", "PGSERVICE": "db"}
+
+migrate = job("migrate",
+    run = exec(["psql", "--set", "ON_ERROR_STOP=1", "--file", "schema.sql"], package = folder("web")),
+    files = [connection],
+    env = client,
+    after = ["db"],
+)
+
+service("web",
+    run = exec(["python3", "web.py"], package = folder("web")),
+    files = [connection],
+    env = client | {"KEY": secret("key")},
+    replicas = 3,
+    ports = {"http": dynamic()},
+    health = http("/version", port = "http"),
+    spread = [spread("node")],
+    after = [migrate],
+)
+
+job("tick", run = exec(["true"]), schedule = cron("* * * * *"), retries = 3)
+
+gateway("public", routes = [route("shop.test", to = "web")])
+
+slo("database", service = "db", objective = 99.9, window = "1h")

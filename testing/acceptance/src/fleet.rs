@@ -1,0 +1,149 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::rc::Rc;
+use std::{env, fs, thread};
+
+use icefield_lab::require;
+
+use crate::machine::stdout_of;
+use crate::status::{Members, Status};
+use crate::watchdog::WEBHOOK_PORT;
+use crate::{Machine, Network, Shell, wait_for};
+
+/// Where `icefield install` puts the program.
+pub(crate) const PROGRAM: &str = "/usr/local/bin/icefield";
+
+/// The cluster of docs/own-machines.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.
+pub(crate) struct Fleet {
+    pub(crate) network: Rc<Network>,
+    pub(crate) laptop: Machine,
+    pub(crate) machines: BTreeMap<String, Machine>,
+    /// The number of machines so far, so that no name is used twice.
+    created: usize,
+}
+
+impl Fleet {
+    /// Installs a cluster of three machines.
+    pub(crate) fn install() -> Self {
+        require::programs(&["strip", "git", "bwrap", "slirp4netns"]);
+        let network = Network::new();
+        let laptop = Machine::new(&network, "laptop");
+        // Tests are in target/PROFILE/deps. More than half of the program is symbols, and it is copied many times.
+        let built = env::current_exe().unwrap().with_file_name("../icefield");
+        stdout_of(Command::new("strip").arg(built).arg("-o").arg(laptop.shell().host_path(PROGRAM))).unwrap();
+
+        let mut fleet = Self { network, laptop, machines: BTreeMap::new(), created: 0 };
+        for role in ["--new-cluster", "--as-server", "--as-server"] {
+            let name = fleet.create_machine();
+            fleet.install_on(&name, role);
+        }
+        fleet.apply();
+        fleet
+    }
+
+    /// Returns the shell on the laptop, which is logged in as an admin.
+    pub(crate) fn operator(&self) -> Shell {
+        self.laptop.shell()
+    }
+
+    pub(crate) fn machine(&mut self, name: &str) -> &mut Machine {
+        self.machines.get_mut(name).unwrap()
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<Ipv4Addr> {
+        self.machines.values().map(Machine::address).collect()
+    }
+
+    /// Boots a machine without Icefield, and returns its name.
+    pub(crate) fn create_machine(&mut self) -> String {
+        self.created += 1;
+        let name = format!("m{}", self.created);
+        self.machines.insert(name.clone(), Machine::new(&self.network, &name));
+        name
+    }
+
+    /// Runs `icefield install` for a machine, and waits until its server votes.
+    pub(crate) fn install_on(&self, name: &str, role: &str) {
+        let address = self.machines[name].address();
+        self.operator().run(&format!("icefield install --on ssh://root@{address} {role} --git --yes"));
+        wait_for("the server to vote", || {
+            let Members { servers } = self.operator().query("member list")?;
+            let votes = servers.iter().any(|server| server.api == server_url(address) && server.voter);
+            if votes { Ok(()) } else { Err(format!("{servers:?}")) }
+        });
+    }
+
+    /// Applies a fleet's file that declares the present machines.
+    pub(crate) fn apply(&self) {
+        let webhook = format!("http://{}:{WEBHOOK_PORT}/", self.laptop.address());
+        let mut file = format!("cluster('acceptance')\ntelemetry(every = '2s', alerts = [webhook('{webhook}')])\n");
+        for name in self.machines.keys() {
+            writeln!(file, "node('{name}', cpu = 2, memory = '2GiB')").unwrap();
+        }
+        fs::write(self.operator().host_path("/root/icefield.star"), file).unwrap();
+        self.operator().run("icefield apply --yes");
+    }
+
+    /// Returns the status, once there is a leader.
+    pub(crate) fn status(&self) -> Status {
+        wait_for("the status", || self.operator().query("status"))
+    }
+
+    /// Waits until `check` accepts the status.
+    #[track_caller]
+    pub(crate) fn wait_for_status(&self, what: &str, check: impl Fn(&Status) -> Result<(), String>) {
+        wait_for(what, || check(&self.operator().query("status")?));
+    }
+
+    /// Fails unless every machine is a ready node and a voting server, and nothing needs the operator.
+    pub(crate) fn check_settled(&self, status: &Status) -> Result<(), String> {
+        if let Some(condition) = status.troubles.first() {
+            return Err(condition.to_string());
+        }
+        let urls = self.server_urls();
+        for (name, machine) in &self.machines {
+            status.check_node(name, "ready")?;
+            let known = machine.shell().try_run("cat /var/lib/icefield/agent/servers.json")?;
+            if let Some(url) = urls.iter().find(|url| !known.contains(*url)) {
+                return Err(format!("node {name} does not know the server {url}"));
+            }
+        }
+        self.check_servers()
+    }
+
+    fn check_servers(&self) -> Result<(), String> {
+        let Members { servers } = self.operator().query("member list")?;
+        let urls: BTreeSet<String> = servers.iter().map(|server| server.api.clone()).collect();
+        if urls == self.server_urls() && servers.iter().all(|server| server.voter && server.reachable) {
+            return Ok(());
+        }
+        Err(format!("{servers:?}"))
+    }
+
+    fn server_urls(&self) -> BTreeSet<String> {
+        self.addresses().into_iter().map(server_url).collect()
+    }
+}
+
+fn server_url(address: Ipv4Addr) -> String {
+    format!("https://{address}:7700")
+}
+
+impl Drop for Fleet {
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            return;
+        }
+        let show = |title: &str, machine: &Machine, script| {
+            if let Some(Ok(output) | Err(output)) = machine.try_shell().map(|shell| shell.try_run(script)) {
+                eprintln!("--- {title}\n{output}");
+            }
+        };
+        for (name, machine) in &self.machines {
+            show(name, machine, "journalctl --unit 'icefield*' --lines 30 --no-hostname");
+        }
+        show("cluster", &self.laptop, "icefield events -n 60; icefield status");
+    }
+}

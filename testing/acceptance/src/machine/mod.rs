@@ -1,0 +1,182 @@
+//! Machines made of `systemd-nspawn` containers. The host needs no running systemd.
+//!
+//! Podman and a further systemd in a user namespace run inside. Resource limits do not work, because the machine's cgroup
+//! has no controllers; tests of those need QEMU.
+
+mod shell;
+
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::rc::Rc;
+
+use icefield_lab::{Hosts, require};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+pub use self::shell::Shell;
+pub(crate) use self::shell::stdout_of;
+use crate::wait_for;
+
+/// Room for three copies of an unoptimised `icefield`, as during an upgrade, and for the application.
+const DISK_SIZE: &str = "1536M";
+
+/// Shuts the file system down without flushing its journal; ext4 has the same ioctl as XFS. It is named by a file that only
+/// the disks of these machines have, so that no bug can hit the host's.
+const DROP_UNFLUSHED_WRITES: &str = "exec xfs_io -x -c shutdown /disposable-disk";
+
+/// A private network without a way out. Root on each of its machines can log in to the others by SSH.
+pub struct Network {
+    hosts: RefCell<Hosts>,
+    /// Has the SSH key.
+    directory: TempDir,
+}
+
+impl Network {
+    /// Creates a network without machines.
+    pub fn new() -> Rc<Self> {
+        require::root();
+        require::programs(&["systemd-nspawn", "dbus-daemon", "sshd", "ssh", "ip", "mke2fs", "xfs_io", "nsenter"]);
+        let network = Self { hosts: Hosts::new(0).unwrap().into(), directory: TempDir::new().unwrap() };
+        stdout_of(Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-f"]).arg(network.ssh_key())).unwrap();
+        Rc::new(network)
+    }
+
+    fn ssh_key(&self) -> PathBuf {
+        self.directory.path().join("key")
+    }
+}
+
+/// A Debian machine with systemd, sshd and an ext4 disk, and with the host's `/usr`. Dropping it destroys it.
+pub struct Machine {
+    name: String,
+    network: Rc<Network>,
+    host: u16,
+    /// Has the disk's image and the console's output.
+    directory: TempDir,
+    container: Option<Container>,
+}
+
+impl Machine {
+    /// Creates a machine with this host name, and boots it.
+    pub fn new(network: &Rc<Network>, name: &str) -> Self {
+        let mut machine = Self {
+            name: name.to_owned(),
+            network: Rc::clone(network),
+            host: network.hosts.borrow_mut().add().unwrap(),
+            directory: TempDir::new().unwrap(),
+            container: None,
+        };
+        let mut format = Command::new("sh");
+        format.args(["-ec", include_str!("format.sh"), "format.sh"]).arg(machine.disk());
+        stdout_of(format.args([DISK_SIZE, name]).arg(network.ssh_key())).unwrap();
+        machine.power_on();
+        machine
+    }
+
+    /// Returns root's shell. The machine must have power.
+    #[track_caller]
+    pub fn shell(&self) -> Shell {
+        self.try_shell().expect("the machine has no power")
+    }
+
+    pub(crate) fn try_shell(&self) -> Option<Shell> {
+        self.container.as_ref()?.shell()
+    }
+
+    /// Boots the machine, and waits until sshd runs.
+    pub fn power_on(&mut self) {
+        let console = self.directory.path().join("console");
+        let log = File::create(&console).unwrap();
+        let cgroup = tempfile::Builder::new().prefix("icefield-").tempdir_in(cgroup_root()).unwrap().keep();
+        // On SIGTERM, systemd-nspawn shuts the machine down. So none outlives a test that is killed.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM", "unshare", "--mount", "sh", "-ec", include_str!("boot.sh"), "boot.sh"]);
+        command.arg(self.disk()).arg(&self.name).arg(self.network_namespace()).arg(&cgroup);
+        command.process_group(0).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        self.set_plugged(true);
+        let container = self.container.insert(Container { nspawn: command.spawn().unwrap(), cgroup });
+        wait_for(&format!("{} to boot", self.name), || {
+            let exited = container.nspawn.try_wait().unwrap().is_some();
+            assert!(!exited, "cannot boot {}: {}", self.name, fs::read_to_string(&console).unwrap());
+            container.shell().ok_or("systemd has not started")?.try_run("systemctl is-active ssh")
+        });
+    }
+
+    /// Cuts the power: whatever was not flushed to the disk is lost.
+    pub fn power_off(&mut self) {
+        // First, because the host's kernel would reset the machine's connections, and a dead machine sends nothing.
+        self.set_plugged(false);
+        self.shell().run(DROP_UNFLUSHED_WRITES);
+        self.container = None;
+    }
+
+    /// Plugs the network cable in, or pulls it.
+    pub(crate) fn set_plugged(&self, plugged: bool) {
+        self.network.hosts.borrow().set_plugged(self.host, plugged).unwrap();
+    }
+
+    pub(crate) fn address(&self) -> Ipv4Addr {
+        self.network.hosts.borrow().address_of(self.host)
+    }
+
+    /// Replaces the address by one that no machine has had.
+    pub(crate) fn change_address(&self) {
+        self.network.hosts.borrow_mut().move_away(self.host).unwrap();
+    }
+
+    pub(crate) fn network_namespace(&self) -> PathBuf {
+        self.network.hosts.borrow().namespace(self.host)
+    }
+
+    fn disk(&self) -> PathBuf {
+        self.directory.path().join("disk")
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // Without this, unmounting would first write out all that is about to be deleted.
+        let _ = self.try_shell().map(|shell| shell.try_run(DROP_UNFLUSHED_WRITES));
+        self.container = None;
+        self.network.hosts.borrow_mut().remove(self.host);
+    }
+}
+
+/// A running `systemd-nspawn`. Dropping it kills all its processes.
+struct Container {
+    nspawn: Child,
+    cgroup: PathBuf,
+}
+
+impl Container {
+    /// Returns `None` until systemd runs: before, the children of `nspawn` are helpers that see the host's files.
+    fn shell(&self) -> Option<Shell> {
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.nspawn.id())).ok()?;
+        let is_systemd = |pid: &&str| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"systemd\n");
+        let init = children.split_whitespace().find(is_systemd)?;
+        Some(Shell { init: Pid::from_raw(init.parse().ok()?)? })
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        // `nspawn` exits after the machine's last process, so the disk is unmounted before anybody boots from it again.
+        match self.shell() {
+            Some(shell) => drop(kill_process(shell.init, Signal::KILL)),
+            None => drop(self.nspawn.kill()),
+        }
+        let _ = self.nspawn.wait();
+        // The files of a cgroup cannot be deleted, and go with their directory.
+        let _ = Command::new("find").arg(&self.cgroup).args(["-type", "d", "-delete"]).output();
+    }
+}
+
+/// Returns the mount point of cgroup v2.
+fn cgroup_root() -> PathBuf {
+    let mut roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from).into_iter();
+    roots.find(|root| root.join("cgroup.controllers").exists()).expect("cgroup v2 is not mounted")
+}

@@ -1,0 +1,97 @@
+//! Checks that the cluster admits an outage while it lasts.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::Shell;
+use crate::client::Client;
+use crate::status::Status;
+use crate::wait::{Periodic, wait_for};
+
+/// The port on the laptop that receives alerts.
+pub(crate) const WEBHOOK_PORT: u16 = 9093;
+const ALERT_LOG: &str = "/root/alerts.jsonl";
+
+/// A longer outage must be reported.
+const REPORT_WITHIN: Duration = Duration::from_secs(30);
+
+/// What the operator could see when the client had failed for [`REPORT_WITHIN`].
+#[derive(Debug)]
+pub(crate) struct Outage {
+    start: Instant,
+    status: Result<Status, String>,
+    firing: Vec<String>,
+}
+
+impl Outage {
+    pub(crate) fn was_reported(&self) -> bool {
+        let looks_healthy = self.status.as_ref().is_ok_and(|status| {
+            status.troubles.is_empty() && status.services.iter().all(|service| service.healthy >= service.desired)
+        });
+        !looks_healthy && !self.firing.is_empty()
+    }
+}
+
+/// Receives alerts, and records each long outage of the client.
+pub(crate) struct Watchdog {
+    operator: Shell,
+    outages: Arc<Mutex<Vec<Outage>>>,
+    _task: Periodic,
+}
+
+impl Watchdog {
+    pub(crate) fn start(operator: Shell, client: Arc<Client>) -> Self {
+        fs::write(operator.host_path("/root/webhook.py"), include_str!("webhook.py")).unwrap();
+        operator.run(&format!("touch {ALERT_LOG}; systemd-run python3 /root/webhook.py {WEBHOOK_PORT} {ALERT_LOG}"));
+        let outages = Arc::<Mutex<Vec<Outage>>>::default();
+        let recorded = Arc::clone(&outages);
+        let task = Periodic::spawn(Duration::from_millis(250), move || {
+            let Some(start) = client.failing_since() else { return };
+            let mut outages = recorded.lock().unwrap();
+            if start.elapsed() < REPORT_WITHIN || outages.last().is_some_and(|outage| outage.start == start) {
+                return;
+            }
+            let outage = Outage { start, firing: firing_alerts(operator), status: operator.query("status") };
+            // A healthy status is the truth if the outage has just ended.
+            if outage.was_reported() || client.request("GET", "/orders").is_err() {
+                outages.push(outage);
+            }
+        });
+        Self { operator, outages, _task: task }
+    }
+
+    /// Waits until all alerts are resolved.
+    pub(crate) fn wait_for_no_alerts(&self) {
+        wait_for("the alerts to be resolved", || firing_alerts(self.operator).pop().map_or(Ok(()), Err));
+    }
+
+    /// Waits until [`Self::take_outages`] has one to return.
+    pub(crate) fn wait_for_outage(&self) {
+        wait_for("a long outage", || self.outages.lock().unwrap().first().map(drop).ok_or("writes succeed".into()));
+    }
+
+    pub(crate) fn take_outages(&self) -> Vec<Outage> {
+        std::mem::take(&mut self.outages.lock().unwrap())
+    }
+}
+
+/// Returns the texts of the alerts that have arrived, and have not been resolved since.
+fn firing_alerts(operator: Shell) -> Vec<String> {
+    let log = fs::read_to_string(operator.host_path(ALERT_LOG)).unwrap();
+    let mut firing = BTreeMap::new();
+    // The last line may be incomplete.
+    for line in log.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+        let alert: Value = serde_json::from_str(line).unwrap();
+        let name = alert["objective"]["name"].to_string();
+        if alert["objective"]["alert"].is_null() {
+            firing.remove(&name);
+        } else {
+            firing.insert(name, alert["text"].to_string());
+        }
+    }
+    firing.into_values().collect()
+}
