@@ -120,6 +120,11 @@ impl Git {
         Ok(answer.lines().filter_map(|line| line.strip_suffix(" commit")?.parse().ok()).collect())
     }
 
+    /// Returns true if all objects that can be reached from `commit` exist.
+    pub(crate) fn is_connected(&self, commit: &CommitId) -> io::Result<bool> {
+        Ok(self.command(["rev-list", "--objects", "--quiet", commit.as_str()]).output()?.status.success())
+    }
+
     /// Returns true if `ancestor` is in this repository, and is `commit` or in its history.
     pub(crate) fn is_ancestor(&self, ancestor: &CommitId, commit: &CommitId) -> io::Result<bool> {
         let mut command = self.command(["merge-base", "--is-ancestor", ancestor.as_str(), commit.as_str()]);

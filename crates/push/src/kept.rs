@@ -110,12 +110,13 @@ impl<'a> KeptRepository<'a> {
         Ok(self.change(RepositoryStep::Move { branch: branch.clone(), to: to.cloned() })?)
     }
 
-    /// Returns true if the repository has this commit.
+    /// Returns true if `branch` can be moved to `commit`: the repository has the commit, or has lost the branch's objects anyway.
     ///
     /// # Errors
     /// Its objects cannot be fetched.
-    pub fn has_commit(&self, commit: &CommitId) -> Result<bool, PushError> {
-        Ok(!self.open()?.git.commits([commit])?.is_empty())
+    pub fn can_move(&self, branch: &BranchName, commit: &CommitId) -> Result<bool, PushError> {
+        let objects = self.open()?;
+        Ok(objects.lost_branches.contains(branch) || !objects.intact_commits([commit])?.is_empty())
     }
 
     fn change(&mut self, step: RepositoryStep) -> Result<(), ClientError> {
@@ -138,12 +139,12 @@ impl<'a> KeptRepository<'a> {
     /// one pack with what the branches, their past releases and `new` need instead.
     pub(crate) fn store(
         &mut self,
-        Objects { git, available, .. }: &Objects,
+        objects: &Objects,
         (staged, shallow): (&Path, BTreeSet<CommitId>),
         new: &[&CommitId],
         send: SendPackage<'_>,
     ) -> Result<(), PushError> {
-        if available.packs == self.record.packs && available.packs.len() < PACKS && shallow.len() < SHALLOW {
+        if !objects.has_lost_packs && self.record.packs.len() < PACKS && shallow.len() < SHALLOW {
             match self.store_pack(staged, shallow.clone(), false, send) {
                 Err(PushError::Cluster(ClientError::Refused(body))) if body.code == ErrorCode::TooLarge => {}
                 stored => return stored,
@@ -156,10 +157,10 @@ impl<'a> KeptRepository<'a> {
             wanted
                 .extend(releases.into_iter().filter(|release| !release.withdrawn).filter_map(|release| release.commit));
         }
-        let wanted: String = git.commits(&wanted)?.iter().map(|commit| format!("{commit}\n")).collect();
+        let wanted: String = objects.intact_commits(&wanted)?.iter().map(|commit| format!("{commit}\n")).collect();
         let whole = self.session.new_path("pack");
         fs::create_dir(&whole)?;
-        let mut command = git.command(["pack-objects", "--quiet", "--revs", "--delta-base-offset"]);
+        let mut command = objects.git.command(["pack-objects", "--quiet", "--revs", "--delta-base-offset"]);
         command.arg(whole.join("pack"));
         run(command, wanted.as_bytes(), "compact the repository")?;
         let compacted = self.session.new_repository()?;

@@ -20,8 +20,9 @@ use crate::{Git, PushError, Session};
 /// A temporary copy of a repository.
 pub(crate) struct Objects {
     pub(crate) git: Git,
-    /// The cluster's record, without the packs and branches that are lost.
+    /// The cluster's record, without the branches and shallow commits that are lost.
     pub(crate) available: Repository,
+    pub(crate) has_lost_packs: bool,
     pub(crate) lost_branches: BTreeSet<BranchName>,
 }
 
@@ -31,30 +32,45 @@ impl Objects {
     /// # Errors
     /// A pack cannot be fetched. It counts as lost only if every server responds that it does not have it.
     pub(crate) fn fetch(session: &Session, name: &RepositoryName, record: &Repository) -> Result<Self, PushError> {
-        let mut git = session.new_repository()?;
-        let mut available = record.clone();
+        let git = session.new_repository()?;
+        let mut has_lost_packs = false;
         for pack in &record.packs {
             let cached = session.folders.packs(name)?.join(pack.path.base_name());
             if git.link_packs(&cached).is_ok() {
                 continue;
             }
             let Some(fetched) = fetch_pack(session, pack)? else {
-                // Any of the other packs may refer to its objects.
-                git = session.new_repository()?;
-                available.packs.clear();
-                available.shallow.clear();
-                break;
+                has_lost_packs = true;
+                continue;
             };
             git.link_packs(&fetched)?;
             // Another session may have been faster.
             let _ = move_into_cache(&fetched, &cached);
         }
+        let available = Repository { shallow: git.commits(&record.shallow)?, ..record.clone() };
         git.set_shallow(&available.shallow)?;
-        let commits = git.commits(available.branches.values())?;
-        let lost = available.branches.extract_if(.., |_, commit| !commits.contains(commit));
-        let lost_branches = lost.map(|(branch, _)| branch).collect();
-        git.set_branches(&available.branches)?;
-        Ok(Self { git, available, lost_branches })
+
+        let mut objects = Self { git, available, has_lost_packs, lost_branches: BTreeSet::new() };
+        let intact = objects.intact_commits(record.branches.values())?;
+        let lost = objects.available.branches.extract_if(.., |_, commit| !intact.contains(commit));
+        objects.lost_branches = lost.map(|(branch, _)| branch).collect();
+        objects.git.set_branches(&objects.available.branches)?;
+        Ok(objects)
+    }
+
+    /// Returns those of `ids` that are commits, and are here with all their history and files.
+    pub(crate) fn intact_commits<'a>(
+        &self,
+        ids: impl IntoIterator<Item = &'a CommitId>,
+    ) -> Result<BTreeSet<CommitId>, PushError> {
+        let mut intact = BTreeSet::new();
+        for commit in self.git.commits(ids)? {
+            // Each pack was checked when it arrived, so the slow walk is needed only after a loss.
+            if !self.has_lost_packs || self.git.is_connected(&commit)? {
+                intact.insert(commit);
+            }
+        }
+        Ok(intact)
     }
 
     /// Checks the pack that has arrived in the directory `staged`, and adds it. `shallow` are the commits whose parents the

@@ -258,7 +258,7 @@ impl Push<'_> {
             // Otherwise the name of a branch that never existed could remove a declaration.
             return if current.is_some() { Ok(branch) } else { Err(PushError::refused("there is no such branch")) };
         };
-        if objects.git.commits([commit])?.is_empty() {
+        if objects.intact_commits([commit])?.is_empty() {
             return Err(PushError::refused("a branch must name a commit"));
         }
         // Git refuses a push that is no fast-forward only if it can see the branch.

@@ -4,6 +4,7 @@ mod builds;
 mod deploys;
 mod follow;
 mod hostile;
+mod lost_packs;
 mod teams;
 
 use crate::common::assert_has;

@@ -106,7 +106,7 @@ fn rollback(session: &Session, workshop: &Workshop, name: &DeclarationName) -> R
     let request = withdrawal(&Declaration::new(name.clone()), Some(previous), &previous.spec);
     let mut moving = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref());
     match &moving {
-        Some((branch, commit)) if kept.has_commit(commit)? => kept.begin_trial(branch, Some(commit))?,
+        Some((branch, commit)) if kept.can_move(branch, commit)? => kept.begin_trial(branch, Some(commit))?,
         _ => moving = None,
     }
     let pipeline = Pipeline { session, workshop, client: &session.client, lease: kept.lease(), say: &say };
