@@ -17,9 +17,10 @@ impl Shell {
     /// # Errors
     /// It fails, or runs for five minutes. The error has the script and all its output.
     pub fn try_run(self, script: &str) -> Result<String, String> {
-        let mut command = Command::new("nsenter");
+        // An orphaned nsenter would block the shutdown of the machine.
+        let mut command = Command::new("setpriv");
         command.env_clear().env("HOME", "/root").env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin");
-        command.args(["--all", "--target", &self.init.as_raw_nonzero().to_string()]);
+        command.args(["--pdeathsig", "KILL", "nsenter", "--all", "--target", &self.init.as_raw_nonzero().to_string()]);
         command.args(["timeout", "--kill-after=5", "300", "sh", "-ec", &format!("cd; {script}")]);
         stdout_of(&mut command).map_err(|error| format!("`{script}`: {error}"))
     }
