@@ -141,7 +141,8 @@ pub(crate) struct DevCluster<'a> {
 impl<'a> DevCluster<'a> {
     /// Starts the cluster that `file` declares, and waits until all replicas are healthy.
     pub(crate) fn start(environment: &'a TestEnvironment, file: &Path, data: Option<&Path>) -> Self {
-        let mut arguments = vec!["dev".into(), file.as_os_str().to_owned(), "--detach".into()];
+        // The default of a minute would be an assertion on speed.
+        let mut arguments = vec!["dev".into(), file.as_os_str().to_owned(), "--detach".into(), "--timeout=5m".into()];
         if let Some(data) = data {
             arguments.extend(["--data".into(), data.as_os_str().to_owned()]);
         }

@@ -37,7 +37,7 @@ fn a_newcomer_finds_why_orders_fail_and_undoes_the_upgrade() {
         environment.write(&format!("shop/{}", file.file_name().display()), &lenient);
     }
     let cluster = DevCluster::running_already(&environment);
-    let printed = environment.ok(["dev", "shop", "--detach"]);
+    let printed = environment.ok(["dev", "shop", "--detach", "--timeout=5m"]);
     let after = |words: &str| {
         printed.lines().find_map(|line| line.trim().strip_prefix(words)).unwrap_or_else(|| panic!("{printed}"))
     };
