@@ -12,7 +12,7 @@ use crate::status::{Members, Status};
 use crate::watchdog::WEBHOOK_PORT;
 use crate::{Machine, Network, Shell, wait_for};
 
-/// Where `icefield install` puts the program.
+/// The path of the installed program.
 pub(crate) const PROGRAM: &str = "/usr/local/bin/icefield";
 
 /// The cluster of docs/own-machines.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.

@@ -19,7 +19,7 @@ const ALERT_LOG: &str = "/root/alerts.jsonl";
 /// A longer outage must be reported.
 const REPORT_WITHIN: Duration = Duration::from_secs(30);
 
-/// What the operator could see when the client had failed for [`REPORT_WITHIN`].
+/// The status and the alerts when the client had failed for [`REPORT_WITHIN`].
 #[derive(Debug)]
 pub(crate) struct Outage {
     start: Instant,

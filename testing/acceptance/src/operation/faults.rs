@@ -1,4 +1,4 @@
-//! What happens to machines. Only a destroyed one needs the operator; the others must recover by themselves.
+//! Faults of machines. Only a destroyed one needs the operator; the others must recover by themselves.
 
 use super::maintenance::{add_machine, move_database};
 use super::{Disruption, Expected, Victim};

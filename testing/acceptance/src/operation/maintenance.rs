@@ -1,4 +1,4 @@
-//! What an operator does, by docs/operations.md and docs/install.md.
+//! The tasks of an operator, by docs/operations.md and docs/install.md.
 
 use std::fs;
 

@@ -181,7 +181,7 @@ impl Victim<'_> {
     }
 }
 
-/// What an operation may and must cause.
+/// The allowed and the required effects of an operation.
 pub(crate) struct Expected {
     pub(crate) disruption: Disruption,
     pub(crate) event: Option<ExpectedEvent>,

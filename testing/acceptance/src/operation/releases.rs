@@ -1,4 +1,4 @@
-//! What a developer does, by docs/push.md and docs/rollouts.md. None of it may fail a request.
+//! The tasks of a developer, by docs/push.md and docs/rollouts.md. None may fail a request.
 
 use super::{Disruption, Expected};
 use crate::Scenario;
