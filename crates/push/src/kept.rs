@@ -170,19 +170,19 @@ impl<'a> KeptRepository<'a> {
 
     fn store_pack(
         &mut self,
-        folder: &Path,
+        directory: &Path,
         shallow: BTreeSet<CommitId>,
         replaces: bool,
         send: SendPackage<'_>,
     ) -> Result<(), PushError> {
         let packages = Packages::open(self.session.packages()).map_err(std::io::Error::other)?;
-        let packed = packages.pack(folder, &mut |_| true)?;
+        let packed = packages.pack(directory, &mut |_| true)?;
         let bytes = packages.open_nar(&packed)?.map_or(0, |(_, bytes)| bytes);
         let path: StorePath = StoreDir::packages().join(&packed).parse().map_err(std::io::Error::other)?;
         send(&path)?;
         self.change(RepositoryStep::Store { path: path.clone(), bytes, replaces, shallow })?;
         // The cache only saves a download.
-        let _ = move_into_cache(folder, &self.session.folders.packs(&self.name)?.join(path.base_name()));
+        let _ = move_into_cache(directory, &self.session.folders.packs(&self.name)?.join(path.base_name()));
         Ok(())
     }
 }
