@@ -148,7 +148,7 @@ in
       allowGroups = list "Groups of this machine that services may be in, by name or number, besides those of such users.";
       allowCapabilities = list "Capabilities that services may have, such as NET_ADMIN.";
       systemd = switch "Whether services are units of this machine's systemd: those of NixOS modules, which need it, and those of packages.";
-      dns = maybe "Where to answer DNS for the names of services: `127.0.0.1:53`.";
+      dns = maybe "Where to answer DNS for the names of services, if not on `127.0.0.77:53`.";
       substituters = list "Binary caches that have what Nix built for the cluster.";
       trustedKeys = list "The public keys that it is signed with: `shop-1:…`.";
     };
@@ -189,6 +189,7 @@ in
             agent.address
             "--data"
             agent.data
+            "--manage-host"
           ]
           ++ each "--server" agent.servers
           ++ given "--join" (if agent.joinTokenFile == null then null else "@${agent.joinTokenFile}")

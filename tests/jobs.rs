@@ -77,8 +77,37 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
         job(status)["succeeded"] == true && job(status)["last"]["number"] == 3
     });
     assert_eq!(starts(&starts_file), 3);
+
+    // The way back runs no older migration.
+    fs::write(&file, declared(&work, "")).unwrap();
+    environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
+    assert_eq!(starts(&starts_file), 3);
     cluster.stop();
     child.wait().unwrap();
+}
+
+#[test]
+fn a_job_that_fits_nowhere_is_pending_blocks_nothing_and_can_be_cancelled() {
+    let environment = TestEnvironment::new();
+    let declare = |release: u32| {
+        let text = format!(
+            r#"cluster("test")
+node("a", cpu = 2, memory = "1GiB")
+job("dump", run = exec(["true"]), memory = "1000MiB", schedule = cron("0 3 29 2 *"))
+service("web", run = exec(["sleep", "100{release}"]), memory = "100MiB", update = rolling(healthy_for = "100ms"))"#
+        );
+        environment.write("icefield.star", &text)
+    };
+    let cluster = DevCluster::start(&environment, &declare(1), None);
+    environment.ok(["job", "run", "dump", "--no-wait"]);
+    cluster
+        .until("the reason", |status| job(status)["message"].as_str().is_some_and(|reason| reason.contains("memory")));
+    assert!(environment.ok(["job", "list"]).contains("pending"));
+    assert!(environment.ok(["explain", "dump"]).contains("memory"));
+    environment.ok(["apply".as_ref(), declare(2).as_os_str(), "--yes".as_ref()]);
+    assert_eq!(environment.ok(["job", "cancel", "dump"]), "run 1 of dump is cancelled\n");
+    assert_eq!(job(&cluster.status())["run"], Value::Null);
+    cluster.stop();
 }
 
 #[test]

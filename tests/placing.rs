@@ -38,7 +38,7 @@ fn a_daemon_follows_the_nodes_and_a_volume_stays_on_its_own() {
     let status = cluster.status();
     assert_eq!((&service(&status, "log")["desired"], &service(&status, "log")["daemon"]), (&json!(3), &json!(true)));
     let home = service(&status, "db")["replicas"][0]["node"].as_str().unwrap().to_owned();
-    let runs = data.join("nodes").join(&home).join("volumes/db-0/data/runs");
+    let runs = crate::common::volume_data(&data.join("nodes").join(&home), "db/0").unwrap().join("runs");
     assert_eq!(fs::read_to_string(&runs).unwrap(), "run\n");
     environment.ok(["dev", "kill-node", &home]);
     let status = cluster.until("the daemon is waited for on the other two alone", |status| {

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::volume_data;
 
 /// A database that adds a line to its data at each start.
 const DATABASE: &str = r#"
@@ -46,8 +47,8 @@ impl Shop {
 
     /// Returns the number of the database's starts that are recorded in the data on a node.
     fn starts(&self, node: &str) -> usize {
-        let log = self.cluster.data(node).join("volumes/db-0/data/log");
-        std::fs::read_to_string(log).map_or(0, |text| text.lines().count())
+        let Some(data) = volume_data(&self.cluster.data(node), "db/0") else { return 0 };
+        std::fs::read_to_string(data.join("log")).map_or(0, |text| text.lines().count())
     }
 
     /// Waits until no replica of the database is left.
@@ -69,12 +70,12 @@ fn a_service_that_was_away_finds_its_data() {
     let home = shop.home();
     assert_eq!(shop.starts(&home), 1);
     let plan = shop.cluster.environment.run(["plan", "rest.star"]).stdout;
-    let reported = format!("volume db/0  its data stays on {home}: declared no more");
+    let reported = format!("volume db/0  its volume \"data\" stays on {home}: no longer declared");
     assert!(plan.contains(&reported), "{plan}");
     shop.ok(&["apply", "rest.star", "--yes"]);
     shop.until_gone();
     let list = shop.ok(&["volume", "list"]);
-    assert!(list.contains("db/0") && list.contains("declared no more"), "{list}");
+    assert!(list.contains("db/0") && list.contains("no longer declared"), "{list}");
 
     // The database's node is the fuller one now, so only the data can bring the database back to it.
     shop.ok(&["node", "cordon", if home == "n1" { "n2" } else { "n1" }]);
@@ -84,7 +85,7 @@ fn a_service_that_was_away_finds_its_data() {
     shop.ok(&["node", "uncordon", if home == "n1" { "n2" } else { "n1" }]);
     shop.cluster.environment.write("all.star", &format!("{REST}{filler}{DATABASE}"));
     let plan = shop.cluster.environment.run(["plan", "all.star"]).stdout;
-    assert!(plan.contains(&format!("volume db/0  its data is still on {home}")), "{plan}");
+    assert!(plan.contains(&format!("volume db/0  its volume \"data\" is still on {home}")), "{plan}");
     shop.ok(&["apply", "all.star", "--yes"]);
     assert_eq!((shop.home(), shop.starts(&home)), (home.clone(), 2));
 
@@ -99,10 +100,7 @@ fn data_is_given_up_and_removed_only_by_a_person() {
     let shop = Shop::start();
     let home = shop.home();
     let used = shop.cluster.environment.run(["volume", "remove", "db/0", &home, "--yes"]);
-    assert!(
-        used.code == Some(1) && used.stderr.contains("only volumes of what is no longer declared can be removed"),
-        "{used:#?}"
-    );
+    assert!(used.code == Some(1) && used.stderr.contains("only orphaned volumes can be removed"), "{used:#?}");
     let runs = shop.cluster.environment.run(["volume", "release", "db/0", "--yes"]);
     assert!(runs.code == Some(1) && runs.stderr.contains(&format!("drain {home} first")), "{runs:#?}");
 
@@ -125,10 +123,10 @@ fn data_is_given_up_and_removed_only_by_a_person() {
     }
 
     shop.ok(&["volume", "remove", "db/0", &home, "--yes"]);
-    assert!(!shop.cluster.data(&home).join("volumes/db-0").exists());
+    assert_eq!(volume_data(&shop.cluster.data(&home), "db/0"), None);
     let list = shop.cluster.environment.json(["volume", "list", "--json"]);
     let nodes: Vec<&Value> = list["volumes"].as_array().unwrap().iter().map(|volume| &volume["node"]).collect();
     assert_eq!(nodes, [other]);
     let again = shop.cluster.environment.run(["volume", "remove", "db/0", &home, "--yes"]);
-    assert!(again.code == Some(1) && again.stderr.contains("has left no volumes"), "{again:#?}");
+    assert!(again.code == Some(1) && again.stderr.contains("has no such volumes"), "{again:#?}");
 }

@@ -41,7 +41,7 @@ if var("run", default = "yes") in ["yes", "idle"]:
 if var("run", default = "yes") == "failing":
     program("crash", "sleep 1; exit 3", restart = restart(pause = "1h", max_pause = "1h"))
     program("hog", HOG, restart = restart(pause = "1h", max_pause = "1h"))
-    program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, health = tcp(port = "port", grace = "1s", timeout = "40s"),
+    program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, liveness = tcp(port = "port", grace = "1s", timeout = "40s"),
         restart = restart(pause = "1h", max_pause = "1h"))
 "#;
 
@@ -288,12 +288,14 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
     if subject.has_limits {
         require::root();
-        // systemd learns the reason only from control groups of version 2.
+        // With cgroup v1, systemd does not learn the reason, and the agent does only if it looks before the cgroup is gone.
         let knows_reason = node.machine.is_none() || Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
         let reason = format!("out of memory (limit {memory}MiB)");
-        node.says("hog", if knows_reason { &reason } else { "killed by SIGKILL" });
+        let is_reason =
+            |message: &str| message.contains(&reason) || !knows_reason && message.contains("killed by SIGKILL");
+        node.until("hog", &reason, |replica| replica["message"].as_str().is_some_and(is_reason));
     }
-    node.says("deaf", "not healthy within 1s");
+    node.says("deaf", "liveness check did not pass within 1s");
     let later = node.until("crash", "it waits for its next start", |replica| replica["state"] == "failed");
     assert!(later["restarts"].as_u64() <= Some(2), "{crashed:#} {later:#}");
     node.apply(&["-D", "run=no"]);

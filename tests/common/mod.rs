@@ -26,6 +26,16 @@ pub(crate) const BUSYBOX_PACKAGE: &str = r#"derivation {
   args = [ "-c" "PATH=/usr/bin:/bin; mkdir -p $out/bin && cp /bin/busybox $out/bin && $out/bin/busybox --install -s $out/bin" ];
 }"#;
 
+/// Returns the data directory of the volume of `owner`, such as `db/0`, in an agent's directory; `None` if it has none.
+pub(crate) fn volume_data(agent: &Path, owner: &str) -> Option<PathBuf> {
+    let owner = serde_json::to_value(owner.parse::<icefield_api::VolumeOwner>().unwrap()).unwrap();
+    let mut volumes = fs::read_dir(agent.join("volumes")).ok()?.map(|entry| entry.unwrap().path());
+    let metadata = |volume: &PathBuf| serde_json::from_slice::<Value>(&fs::read(volume.join("volume.json")).ok()?).ok();
+    volumes
+        .find(|volume| metadata(volume).is_some_and(|metadata| metadata["owner"] == owner))
+        .map(|volume| volume.join("data"))
+}
+
 /// A home and a work folder for one test.
 pub(crate) struct TestEnvironment {
     folder: TempDir,

@@ -82,12 +82,17 @@ impl SecureCluster {
 
     /// Starts a server.
     pub(crate) fn server(&mut self, name: &str, more: &[&str]) {
+        self.server_in(name, more, &BTreeMap::new());
+    }
+
+    /// Starts a server with further environment variables.
+    pub(crate) fn server_in(&mut self, name: &str, more: &[&str], variables: &BTreeMap<String, String>) {
         let address = self.address(name);
         let mut arguments: Vec<OsString> = ["server", "--name", name].map(Into::into).into();
         arguments.extend(["--listen".into(), address.into()]);
         arguments.extend(["--data".into(), self.data(name).into()]);
         arguments.extend(more.iter().map(Into::into));
-        self.spawn(name, arguments);
+        self.spawn_in(name, arguments, variables);
     }
 
     /// Starts a further server, and waits until it votes.

@@ -214,7 +214,8 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     let script = "id -u; cat text /run/secrets/key; echo; ulimit -n; touch /cache/a /var/lib/data/a && ls $VOLUME_DATA
         touch /bin/a text 2>&1 | grep -c Read-only; grep NoNewPrivs /proc/self/status";
     assert_eq!(node.shell("good", script), "33\nsite\na-rare-value\n99\na\n2\nNoNewPrivs:\t1\n");
-    let owner = std::os::unix::fs::MetadataExt::uid(&fs::metadata(node.data().join("volumes/good-0/data/a")).unwrap());
+    let volume = crate::common::volume_data(&node.data(), "good/0").unwrap();
+    let owner = std::os::unix::fs::MetadataExt::uid(&fs::metadata(volume.join("a")).unwrap());
     assert_eq!(owner, 2_000_000_033, "no user of the container is one of the node");
     let on_disk = Command::new("grep")
         .args(["-rlsF", "-D", "skip", "--exclude-dir=merged", "a-rare-value"])

@@ -1,10 +1,11 @@
 //! Services that the real Nix builds, and that run from their closures.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use icefield_lab::{require, write_script};
+use icefield_lab::{SmallDisk, require, write_script};
 use serde_json::Value;
 
 use crate::common::{DevCluster, TestEnvironment, all_healthy, example, get, replicas};
@@ -137,9 +138,17 @@ fn walk(folder: &Path) -> Vec<std::path::PathBuf> {
     found
 }
 
+/// Returns the store paths that the agents below `directory` protect from garbage collection.
+fn gc_roots(directory: &Path) -> BTreeSet<std::path::PathBuf> {
+    let links = walk(directory).into_iter().filter(|path| path.parent().unwrap().ends_with("closures"));
+    links.filter_map(|link| fs::read_link(link).ok()).collect()
+}
+
 #[test]
 fn dev_builds_serves_and_goes_back() {
     let shop = Shop::new();
+    // Agents keep old releases only while their disk has room, so the test needs its own.
+    let disk = SmallDisk::mount(&shop.environment.path("home"), "1g");
     let cluster = DevCluster::start(&shop.environment, &shop.file(), None);
     let first = cluster.status();
     assert!(all_healthy(&first));
@@ -150,18 +159,8 @@ fn dev_builds_serves_and_goes_back() {
     let pid = |status: &Value, service: &str| replica(status, service)["pid"].clone();
     let exe = fs::read(format!("/proc/{}/cmdline", pid(&first, "web"))).unwrap();
     assert!(String::from_utf8_lossy(&exe).contains("/store/"), "it runs from its closure");
-    let roots = |status: &Value| {
-        let data = cluster.running()["data"].as_str().unwrap().to_owned();
-        let nodes = status["nodes"].as_array().unwrap().iter();
-        let links = nodes.flat_map(|node| walk(&Path::new(&data).join("nodes").join(node["name"].as_str().unwrap())));
-        let mut links: Vec<String> = links
-            .filter(|path| path.parent().is_some_and(|folder| folder.ends_with("closures")))
-            .map(|path| fs::read_link(path).unwrap().display().to_string())
-            .collect();
-        links.sort();
-        links
-    };
-    let kept = roots(&first);
+    let data = Path::new(cluster.running()["data"].as_str().unwrap()).to_owned();
+    let kept = gc_roots(&data.join("nodes"));
     assert_eq!(kept.len(), 2, "{kept:?}");
 
     // A change of one service builds and replaces only that service.
@@ -172,7 +171,7 @@ fn dev_builds_serves_and_goes_back() {
     });
     assert_eq!(shop.evaluations(), 3);
     assert_eq!(pid(&first, "api"), pid(&changed, "api"));
-    let after = roots(&cluster.status());
+    let after = gc_roots(&data.join("nodes"));
     assert!(
         after.len() == 3 && kept.iter().all(|one| after.contains(one)),
         "for a way back without a fetch: {after:?}"
@@ -206,11 +205,16 @@ fn dev_builds_serves_and_goes_back() {
     // Moving a replica needs neither an evaluation nor a build.
     let evaluated = shop.evaluations();
     let node = replicas(&back)[0]["node"].as_str().unwrap().to_owned();
+    disk.occupy(880 << 20);
     shop.environment.ok(["dev", "kill-node", &node]);
-    cluster.until("all runs on the other node", |status| {
+    let moved = cluster.until("all runs on the other node", |status| {
         all_healthy(status) && replicas(status).iter().all(|replica| replica["node"] != node.as_str())
     });
     assert_eq!(shop.evaluations(), evaluated);
+
+    // Under disk pressure, that node keeps only the two releases that run.
+    let survivor = data.join("nodes").join(replicas(&moved)[0]["node"].as_str().unwrap());
+    cluster.until("old releases are collected", |_| gc_roots(&survivor).len() == 2);
     cluster.stop();
 }
 

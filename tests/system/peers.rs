@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring};
-use icefield_lab::require;
+use icefield_lab::{SmallDisk, require};
 use icefield_pki::{ExpectedPeer, untrusting_config};
 use icefield_spec::Name;
 use serde_json::Value;
@@ -83,6 +83,18 @@ impl Shop {
         Self { cluster, trusted, file }
     }
 
+    /// Starts the binary cache, and returns it with its URL for agents.
+    fn start_origin(&self) -> (Origin, String) {
+        // Agents need the cache's address before the cache has any paths.
+        let directory = self.cluster.environment.path("origin");
+        fs::create_dir(&directory).unwrap();
+        let info = format!("StoreDir: {}\n", self.cluster.environment.path("store").display());
+        fs::write(directory.join("nix-cache-info"), info).unwrap();
+        let origin = Origin::start(&self.cluster, &directory);
+        let url = format!("{}?store={}", origin.url, self.cluster.environment.path("store").display());
+        (origin, url)
+    }
+
     /// Applies the service for this many nodes, and copies its closure to the cache's folder.
     fn apply(&self, nodes: u32) {
         let at = |name: &str| self.cluster.environment.path(name).display().to_string();
@@ -134,13 +146,7 @@ impl Shop {
 #[test]
 fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
     let mut shop = Shop::new();
-    // Agents need the cache's address before the cache has any paths.
-    let folder = shop.cluster.environment.path("origin");
-    fs::create_dir(&folder).unwrap();
-    let info = format!("StoreDir: {}\n", shop.cluster.environment.path("store").display());
-    fs::write(folder.join("nix-cache-info"), info).unwrap();
-    let origin = Origin::start(&shop.cluster, &folder);
-    let url = format!("{}?store={}", origin.url, shop.cluster.environment.path("store").display());
+    let (origin, url) = shop.start_origin();
     let cache = shop.cluster.address("the first node's cache").replace("127.0.0.1", "127.77.0.1");
     shop.agent(1, &url, &["--cache-listen", &cache]);
     shop.apply(1);
@@ -187,6 +193,21 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
     shop.until_healthy(5);
     let [data] = &shop.data(5)[..] else { panic!("{:?}", shop.data(5)) };
     assert!(fs::read(data).unwrap() == good);
+}
+
+#[test]
+fn a_node_under_disk_pressure_deletes_old_releases_from_its_store() {
+    let mut shop = Shop::new();
+    let (_origin, url) = shop.start_origin();
+    let disk = SmallDisk::mount(&shop.cluster.data("n1"), "200m");
+    disk.occupy(175 << 20);
+    shop.agent(1, &url, &[]);
+    shop.apply(1);
+    shop.until_healthy(1);
+    let old = shop.data(1);
+    fs::write(&shop.file, FILE.replace("20000", "20001")).unwrap();
+    shop.apply(1);
+    wait_for("only the new release is left", || shop.data(1).len() == 1 && shop.data(1) != old);
 }
 
 /// The smallest possible NixOS: a system that can be switched to.

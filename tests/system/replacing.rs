@@ -86,7 +86,7 @@ fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
     assert!(log.contains("server s2 was removed from the cluster"), "{log}");
     cluster.server("s2", &[]);
     let log = cluster.ended("s2");
-    assert!(log.contains("to join again, start it with an empty folder"), "it has noted that: {log}");
+    assert!(log.contains("to join again, it needs an empty data directory"), "it has noted that: {log}");
 }
 
 #[test]
@@ -109,6 +109,12 @@ fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
     });
     join(&mut cluster, "s1", "s2", None);
     join(&mut cluster, "s1", "s3", None);
+    // A command gives the servers only a second to name each other, which a busy machine may miss.
+    wait_for("the login to know all servers", || {
+        cluster.environment.run(["member", "list"]);
+        let login = fs::read_to_string(cluster.environment.path("home/cluster.json")).unwrap();
+        ["s2", "s3"].iter().all(|server| login.contains(&cluster.url(server)))
+    });
     cluster.kill("s1");
     join(&mut cluster, "s2", "s4", Some("s1"));
     // Without s3, commits need the vote of the new server.

@@ -1,58 +1,15 @@
 //! Full disks and silent servers are reported in the status and in events, once each.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use icefield_lab::require;
+use icefield_lab::SmallDisk;
 use serde_json::Value;
 
 use crate::common::secure::SecureCluster;
 
-/// A tmpfs that is mounted over a machine's data folder until this value is dropped.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    /// Mounts the disk.
-    fn mount(folder: &Path, size: &str) -> Self {
-        require::root();
-        fs::create_dir_all(folder).unwrap();
-        let options = format!("size={size},mode=0711");
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder).output().unwrap();
-        assert!(mounted.status.success(), "cannot mount a tmpfs: {mounted:?}");
-        Self(folder.to_owned())
-    }
-
-    /// Fills the disk to the last byte.
-    fn fill(&self) {
-        let mut file = File::create(self.0.join("ballast")).unwrap();
-        for size in [64 << 10, 512, 1] {
-            let error = loop {
-                if let Err(error) = file.write_all(&vec![1; size]) {
-                    break error;
-                }
-            };
-            assert_eq!(error.kind(), ErrorKind::StorageFull);
-        }
-    }
-
-    fn empty(&self) {
-        fs::remove_file(self.0.join("ballast")).unwrap();
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
-
-fn has(answer: &Value, machine: &str, kind: &str) -> bool {
-    let mut troubles = answer["troubles"].as_array().into_iter().flatten();
-    troubles.any(|trouble| trouble["machine"] == machine && trouble["kind"] == kind)
+fn has(answer: &Value, subject: &str, kind: &str) -> bool {
+    let mut conditions = answer["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["subject"] == subject && condition["kind"] == kind)
 }
 
 /// Returns the number of a machine's events that contain this text.
@@ -92,9 +49,10 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
     let on = nodes(&cluster, "web");
     assert!(on.len() == 3 && !on.contains(&"n2".to_owned()), "{on:?}");
 
-    cluster.until("the disk is known to be full", &["status", "--json"], |status| has(status, "node/n2", "full-disk"));
+    cluster
+        .until("the disk is known to be full", &["status", "--json"], |status| has(status, "node/n2", "disk-pressure"));
     let reported = cluster.environment.ok(["status"]);
-    assert!(reported.contains("! node n2 has a full disk") && reported.contains("2/3 nodes ready"), "{reported}");
+    assert!(reported.contains("node n2 has a full disk") && reported.contains("2/3 nodes ready"), "{reported}");
     let listed = cluster.environment.ok(["node", "list"]);
     assert!(listed.lines().any(|line| line.starts_with("n2") && line.contains("disk full")), "{listed}");
 
@@ -105,7 +63,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
 
     disk.empty();
     cluster.until("it takes replicas again", &["status", "own", "--json"], |status| {
-        status["services"][0]["healthy"] == 1 && !has(status, "node/n2", "full-disk")
+        status["services"][0]["healthy"] == 1 && !has(status, "node/n2", "disk-pressure")
     });
     assert_eq!(events(&cluster, "node n2", "its disk is nearly full"), 1);
     assert_eq!(events(&cluster, "node n2", "its disk has space again"), 1);
@@ -125,24 +83,24 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     }
 
     cluster.kill("s3");
-    cluster.until("its silence is told of", &["status", "--json"], |status| has(status, "server/s3", "silent"));
+    cluster.until("its silence is told of", &["status", "--json"], |status| has(status, "server/s3", "server-lost"));
     let reported = cluster.environment.ok(["status"]);
-    assert!(reported.contains("! server s3 has not answered since"), "{reported}");
+    assert!(reported.contains("server s3 does not respond") && reported.contains("quorum at risk"), "{reported}");
     std::thread::sleep(Duration::from_secs(3));
     let log = cluster.read_log("s1");
     assert!(log.lines().filter(|line| line.contains("s3")).count() < 10 && !log.contains('\u{1b}'), "{log}");
     cluster.server("s3", &[]);
-    cluster.until("it is back", &["status", "--json"], |status| !has(status, "server/s3", "silent"));
+    cluster.until("it is back", &["status", "--json"], |status| !has(status, "server/s3", "server-lost"));
     cluster.until("that is told of", &["events", "--json"], |_| events(&cluster, "server s3", "answers again") == 1);
     assert_eq!(events(&cluster, "server s3", "does not answer"), 1);
 
     disk.fill();
     cluster.until("its full disk is told of", &["member", "list", "--json"], |answer| {
-        has(answer, "server/s2", "full-disk")
+        has(answer, "server/s2", "disk-pressure")
     });
     let listed = cluster.environment.ok(["member", "list"]);
     assert!(listed.lines().any(|line| line.starts_with("s2") && line.contains("disk full")), "{listed}");
-    assert!(cluster.environment.ok(["status"]).contains("! server s2 has a full disk since"));
+    assert!(cluster.environment.ok(["status"]).contains("server s2 has a full disk"));
 
     // The two remaining servers could commit if both had space.
     cluster.kill("s3");
@@ -151,7 +109,7 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     assert!(refused.stderr.contains("the disk of server s2 is nearly full (0 MiB free at "), "{refused:#?}");
     disk.empty();
     cluster.until("changes are taken again", &["member", "list", "--json"], |answer| {
-        !has(answer, "server/s2", "full-disk")
+        !has(answer, "server/s2", "disk-pressure")
     });
     cluster.environment.ok(["events", "add", "another note"]);
 }

@@ -237,6 +237,11 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     fs::copy(cluster.data("s1").join("secrets.key"), cluster.data("s8").join("secrets.key")).unwrap();
     let done = restore(&mut cluster, "s8", &[]);
     assert_eq!(done.code, Some(0), "{done:#?}");
+    let address = cluster.address("s8");
+    let data = cluster.data("s8");
+    let misnamed = ["server", "--name", "s1", "--listen", &address, "--data", data.to_str().unwrap()];
+    let misnamed = cluster.environment.run(misnamed);
+    assert!(misnamed.stderr.contains("belongs to server s8, and this is server s1"), "{misnamed:#?}");
     cluster.server("s8", &[]);
     let url = cluster.url("s8");
     wait_for("its people", || cluster.run_as(&vera, &["--server", &url, "status"]).code == Some(0));
@@ -244,7 +249,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     cluster.kill("s8");
 
     let done = restore(&mut cluster, "s9", &["--without-secrets"]);
-    assert!(done.code == Some(0) && done.stdout.contains("join-token create"), "{done:#?}");
+    assert!(done.code == Some(0) && done.stdout.contains("--rejoin"), "{done:#?}");
     cluster.server("s9", &[]);
     let (url, token) = (cluster.url("s9"), cluster.data("s9").join("admin-token"));
     wait_for("the first admin's token", || token.exists());

@@ -37,7 +37,7 @@ fn a_database_runs_on_its_volume() {
     let apply = || cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
     apply();
     cluster.until("the database answers its health check", &["status", "--json"], all_healthy);
-    let volume = cluster.data("n1").join("volumes/db-0/data");
+    let volume = crate::common::volume_data(&cluster.data("n1"), "db/0").unwrap();
     let owner = fs::metadata(&volume).unwrap().uid();
     assert!(owner > 65_535, "{owner} has the volume");
 

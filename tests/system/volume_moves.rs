@@ -83,7 +83,7 @@ fn data_follows_the_service_that_names_it() {
     let (home, folder) = shop.home("db");
     let named = database("db", "volume(name = \"orders\")");
     let plan = shop.plan(&named);
-    assert!(plan.contains(&format!("its data stays on {home}, and is called orders from now on")), "{plan}");
+    assert!(plan.contains(&format!("its volume \"data\" stays on {home}, and is called orders from now on")), "{plan}");
     let pid = |service: &str| replica(&shop.cluster.environment.json(["status", "--json"]), service)["pid"].clone();
     let before = pid("db");
     shop.apply(&named);
@@ -91,14 +91,14 @@ fn data_follows_the_service_that_names_it() {
 
     let renamed = database("postgres", "volume(name = \"orders\")");
     let plan = shop.plan(&renamed);
-    assert!(plan.contains(&format!("volume postgres/0  takes over the data of db/0 on {home}")), "{plan}");
-    assert!(!plan.contains("its data stays"), "{plan}");
+    assert!(plan.contains(&format!("volume postgres/0  takes over the volume \"data\" of db/0 on {home}")), "{plan}");
+    assert!(!plan.contains("stays on"), "{plan}");
     shop.apply(&renamed);
     let written = complete(&folder);
     assert_eq!(shop.home("postgres"), (home.clone(), folder.clone()));
     wait_for("new data", || complete(&folder) > written);
 
-    // Another service of the first name gets a folder of its own.
+    // Another service of the first name gets a volume of its own.
     let other = database("db", "volume()").replace(NODES, "");
     let other = other.trim();
     shop.apply(&format!("{renamed}\n{other}"));
@@ -140,7 +140,7 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     assert!(old > 20 && new >= old, "{old} {new}");
     assert_eq!(complete(&folder), old, "the original stays as it was");
     let list = shop.ok(&["volume", "list"]);
-    assert!(list.contains("moved to another node; this is the original"), "{list}");
+    assert!(list.contains("another node has a newer copy"), "{list}");
 
     let file = shop.cluster.environment.path("db.tar");
     let file = file.to_str().unwrap();

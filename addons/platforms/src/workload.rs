@@ -185,7 +185,7 @@ impl Workload<'_> {
             ports: &facts.ports,
             endpoints: folders.endpoints,
             package: matches!(self.unit.run, Run::Package { .. }).then_some(folders.package),
-            volumes: folders.volumes,
+            volumes: &self.unit.volume_paths(folders.volumes),
             files: folders.files,
             credentials: None,
         };

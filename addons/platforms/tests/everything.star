@@ -22,6 +22,7 @@ service("web",
     priority = 10,
     process = process(read_only_root = True, workdir = "/site"),
     health = http("/up", port = "http", headers = {"Host": "example.com"}),
+    liveness = tcp("http"),
     metrics = http("/metrics", port = "http"),
     update = canary(percent = 25, confirm = True, max_unavailable = 0, max_surge = 2),
 )

@@ -139,9 +139,7 @@ impl StateFile {
             return Ok(());
         }
         *is_open = !state.is_final();
-        let draft = self.path.with_extension("draft");
-        fs::write(&draft, serde_json::to_vec(state)?)?;
-        fs::rename(draft, &self.path)
+        icefield_fs::write_public(&self.path, &serde_json::to_vec(state)?)
     }
 
     /// Writes a state that is not final. A full disk must not stop the simulation.

@@ -10,8 +10,8 @@ use icefield_spec::{Host, Name};
 use icefield_worker::TemplateWorker;
 
 use crate::{
-    EndedLogLimits, ExchangeConfig, GuestConfig, LogLimits, Security, ServiceUsers, SystemConfig, SystemdConfig,
-    Timings,
+    EndedLogLimits, ExchangeConfig, GuestConfig, HostConfig, LogLimits, Security, ServiceUsers, SystemConfig,
+    SystemdConfig, Timings,
 };
 
 /// The configuration of an agent.
@@ -67,6 +67,8 @@ pub struct AgentConfig {
     pub guests: GuestConfig,
     /// The settings for answering DNS queries for service names; `None` turns that off.
     pub dns: Option<DnsConfig>,
+    /// The parts of the machine's configuration that the agent manages.
+    pub host: HostConfig,
     /// The settings for measuring the machine's clock; `None` turns that off.
     pub clock: Option<icefield_clock::ClockConfig>,
 }

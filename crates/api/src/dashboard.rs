@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    NodeState, ReplicaState, ReplicaStatus, Role, RolloutStatus, SecretValue, ServerStatus, ServiceStatus, Severity,
-    Trouble,
+    Condition, NodeState, ReplicaState, ReplicaStatus, Role, RolloutStatus, SecretValue, ServerStatus, ServiceStatus,
+    Severity,
 };
 
 /// One server-sent event of the live view. The first one has everything, and later ones what has changed.
@@ -19,8 +19,8 @@ pub struct LiveUpdate {
     pub cluster: Option<Name>,
     /// The servers.
     pub servers: Vec<ServerStatus>,
-    /// The problems of servers and nodes; at most the first hundred.
-    pub troubles: Vec<Trouble>,
+    /// The most urgent conditions.
+    pub conditions: Vec<Condition>,
     /// The number of the newest event.
     pub last_event: u64,
     /// The nodes; null for one that is gone.

@@ -50,8 +50,10 @@ pub enum EventKind {
     Secret,
     /// An operator's note.
     Note,
-    /// An objective is about to be missed, or is safe again; or an alert was not delivered.
+    /// An objective is about to be missed, or is safe again.
     Objective,
+    /// An alert was not delivered.
+    Alert,
     /// A service has made a call that no rule of the mesh allows.
     Mesh,
     /// The cluster has changed a service's number of replicas, proposes that, or cannot follow its load.
@@ -60,7 +62,7 @@ pub enum EventKind {
 
 impl EventKind {
     /// All kinds.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Apply,
         Self::Placement,
         Self::Replica,
@@ -72,6 +74,7 @@ impl EventKind {
         Self::Secret,
         Self::Note,
         Self::Objective,
+        Self::Alert,
         Self::Mesh,
         Self::Scale,
     ];
@@ -90,6 +93,7 @@ impl EventKind {
             Self::Secret => "secret",
             Self::Note => "note",
             Self::Objective => "objective",
+            Self::Alert => "alert",
             Self::Mesh => "mesh",
             Self::Scale => "scale",
         }

@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AgentUrl, Driver, FullDisk, Line, LogSinkTrouble, ReplicaState, SystemReport, TrustRevisions, VolumeCopy, bounded,
+    AgentUrl, Driver, FullDisk, Line, LogSinkTrouble, ReplicaState, SystemReport, TrustRevisions, VolumeCopy,
+    VolumeInventory, bounded,
 };
 
 /// An agent's regular report. The first one registers the node.
@@ -87,6 +88,9 @@ pub struct Heartbeat {
     /// The device and the inode of the agent's folder. Agents on one machine take over each other's replicas only if they share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<[u64; 2]>,
+    /// The data on the node; absent until the agent has read its disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inventory: Option<VolumeInventory>,
     /// The volumes that the node copies from others.
     #[serde(
         default,
@@ -155,6 +159,7 @@ impl Heartbeat {
             ended_logs: Vec::new(),
             boot: None,
             folder: None,
+            inventory: None,
             copies: Vec::new(),
             log_sinks: Vec::new(),
             clock: None,
@@ -214,6 +219,9 @@ pub struct ReplicaReport {
     pub since: Millis,
     /// The number of times that its process was restarted after it had ended by itself.
     pub restarts: u32,
+    /// True if it is in a crash loop. [`Self::state`] is then that of its present process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crash_loop: bool,
     /// A message: how its last process ended, or what its health check answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use icefield_spec::{Millis, Name, Objective, ServiceName, Timestamp};
+use icefield_spec::{Millis, Name, Objective, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -71,13 +71,13 @@ pub struct ObjectiveStatus {
     pub alert: Option<Severity>,
 }
 
-/// The urgency of an alert.
+/// The urgency of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The budget is used up slowly: somebody should look within a day.
+    /// Somebody should look within a day.
     Ticket,
-    /// The budget is used up fast: somebody must act now.
+    /// Somebody must act now.
     Page,
 }
 
@@ -88,21 +88,4 @@ impl fmt::Display for Severity {
             Self::Page => "page",
         })
     }
-}
-
-/// The message that receivers get when an alert is raised, changes its urgency, or is over.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Alert {
-    /// The version of the message's format.
-    pub schema: u32,
-    /// The time of the change, in milliseconds since 1970 (UTC).
-    pub at: Timestamp,
-    /// The cluster.
-    pub cluster: Name,
-    /// The service.
-    pub service: ServiceName,
-    /// The objective. Its `alert` is absent if the alert is over.
-    pub objective: ObjectiveStatus,
-    /// A sentence for people.
-    pub text: String,
 }

@@ -14,6 +14,7 @@ mod checked_text;
 mod clock;
 mod closure_peers;
 mod cluster_version;
+mod condition;
 mod counters;
 mod dashboard;
 mod declaration;
@@ -73,6 +74,7 @@ mod user_token;
 mod validity;
 mod volume;
 mod volume_copy;
+mod volume_inventory;
 
 pub use access::Access;
 pub use agent_url::{AgentUrl, InvalidAgentUrl};
@@ -86,6 +88,7 @@ pub use checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use clock::{ClockBound, ClockReport, ClockState, ServerTime};
 pub use closure_peers::{ClosurePeer, ClosurePeers};
 pub use cluster_version::ClusterVersion;
+pub use condition::{Alert, Condition, ConditionKind};
 pub use counters::{
     LastExit, NetworkCounters, NodeCounters, ProcessCounters, ReplicaCounters, ScrapeTargets, TargetGroup,
     VolumeCounters,
@@ -113,14 +116,14 @@ pub use job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunAnswer, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,
 };
 pub use join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
-pub use kpi::{Alert, Kpis, ObjectiveStatus, ServiceKpis, Severity};
+pub use kpi::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
 pub use line::Line;
 pub use local::{admit_local, is_local_url};
 pub use log_entry::{LogEntry, TIMED_LOG};
 pub use log_index::LogIndex;
 pub use log_sink::LogSinkTrouble;
 pub use mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest};
-pub use node::{NodeAction, NodeState};
+pub use node::{NodeAction, NodeAddresses, NodeState};
 pub use openapi::openapi;
 pub use operation::{BodySchema, Operation, Text, TypedOperation};
 pub use operations::OPERATIONS;
@@ -168,10 +171,11 @@ pub use user_token::{
 };
 pub use validity::Validity;
 pub use volume::{
-    LeftReason, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeMoving, VolumeOwner, VolumeRelease,
-    VolumeSize, VolumeState, VolumeStatus, Volumes,
+    InvalidVolumeOwner, OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoving,
+    VolumeOwner, VolumeRelease, VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,
 };
 pub use volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
+pub use volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};
 
 /// The version of the answers' format.
 pub const SCHEMA: u32 = 1;

@@ -54,3 +54,12 @@ pub enum NodeAction {
     /// Forget the node, whatever its state. Its replicas move to other nodes at once.
     ForceRemove,
 }
+
+/// The addresses from which replicas may be reached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeAddresses {
+    /// The version of the response's format.
+    pub schema: u32,
+    /// The IP address or host name of each node that was not removed.
+    pub addresses: Vec<String>,
+}

@@ -21,16 +21,17 @@ use crate::{
     EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events,
     FilePart, FollowRequest, Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History,
     HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest,
-    JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeHistory, NodeReplicas,
-    NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation, PackageProgress, PastGeneration,
-    PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
-    RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayAnswer, RelayBatch,
-    Releases, RenewAnswer, RenewRequest, Replay, Repositories, Repository, RepositoryChange, RolloutAction,
-    RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep, SampleOrder, ScaleAnswer, ScaleRequest,
-    ScrapeTargets, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest, ServerMove, Servers, ServiceCertificate,
-    ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SshKeys, Status,
-    Text, TimeSeries, TrustAnswer, TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens,
-    VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, Volumes,
+    JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeAddresses,
+    NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation,
+    PackageProgress, PastGeneration, PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem,
+    RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin,
+    RegistryLoginRequest, RelayAnswer, RelayBatch, Releases, RenewAnswer, RenewRequest, Replay, Repositories,
+    Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep,
+    SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest,
+    ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
+    ServiceExplanation, SessionRequest, SshKeys, Status, Text, TimeSeries, TrustAnswer, TypedOperation, Unreachable,
+    Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview,
+    VolumeMoveRequest, VolumeRelease, VolumeRemoval, Volumes,
 };
 
 /// The query of an operation that reads something.
@@ -128,6 +129,8 @@ operations! {
     GetJob() -> JobHistory = get("job", "/v1/jobs/{job}", Viewer, Read).query(READ);
     /// Runs a job now.
     RunJob(JobRunRequest) -> JobRunAnswer = post("job-run", "/v1/jobs/{job}/run", Deployer, Write);
+    /// Cancels the current run of a job.
+    CancelJob() -> JobRunAnswer = post("job-cancel", "/v1/jobs/{job}/cancel", Deployer, Write);
     /// Explains each replica's place.
     ExplainService() -> ServiceExplanation =
         get("explain", "/v1/services/{service}/explain", Viewer, Compute).query(READ);
@@ -207,14 +210,18 @@ operations! {
         .changes_nothing()
         .relayed();
 
-    /// Lists the volumes on nodes' own disks, also those left behind.
+    /// Lists the volumes on nodes' own disks, also orphaned ones.
     ListVolumes() -> Volumes = get("volumes", "/v1/volumes", Viewer, Read).query(READ);
-    /// Lets a replica start elsewhere, with empty volumes; its old ones stay where they are.
+    /// Gives up the data of a replica or job, which gets empty volumes. The old ones stay on their node.
     ReleaseVolumes(VolumeRelease) -> Volumes = post("volume-release", "/v1/volumes/release", DeployerOfAll, Write);
-    /// Chooses the volumes that a replica or a job gets back when it is declared again.
+    /// Chooses the copies on one node as the data of a replica or job.
     UseVolumes(VolumeChoice) -> Volumes = post("volume-use", "/v1/volumes/use", DeployerOfAll, Write);
-    /// Removes volumes that were left behind, with their content.
-    RemoveVolumes(VolumeChoice) -> Volumes = post("volume-remove", "/v1/volumes/remove", DeployerOfAll, Write);
+    /// Allows the next release of a service or job to drop one of its volumes.
+    DetachVolume(VolumeDetach) -> Volumes = post("volume-detach", "/v1/volumes/detach", DeployerOfAll, Write);
+    /// Ends the recovery after a restore, although nodes differ from the restored state or have not reported.
+    ResumeVolumes() -> Volumes = post("volume-resume", "/v1/volumes/resume", DeployerOfAll, Write);
+    /// Deletes orphaned volumes, with their data.
+    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", DeployerOfAll, Write).works_for(30);
 
     /// Checks whether the volumes of a replica can move to another node; changes nothing.
     PreviewVolumeMove(VolumeMoveRequest) -> VolumeMovePreview =
@@ -269,6 +276,8 @@ operations! {
     /// Returns the values of the secrets that the node's plan names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read)
         .query(&[("only", "The numbers of the versions that the node lacks, with commas between them. All without it.")]);
+    /// Lists the addresses of all nodes, for the firewall of a node.
+    GetNodeAddresses() -> NodeAddresses = get("node-addresses", "/v1/nodes/{node}/addresses", Node, Read);
     /// Issues the certificate for the mesh of a service on the node.
     IssueServiceCertificate(ServiceCertificateRequest) -> ServiceCertificate =
         post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).changes_nothing();

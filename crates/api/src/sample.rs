@@ -1,9 +1,9 @@
 //! The measurements that agents send for the cluster's history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::ReplicaId;
-use icefield_spec::{Flow, MetricsEndpoint, Millis, ServiceName};
+use icefield_spec::{Flow, MetricsEndpoint, Millis, RoutedRequests, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,13 @@ pub struct NodeSample {
     /// The own metrics of services, added up over their replicas on the node.
     #[serde(default, deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>")]
     pub services: BTreeMap<ServiceName, ServiceSample>,
+    /// The requests that the node's gateways have routed to each service.
+    #[serde(
+        default,
+        skip_serializing_if = "BTreeMap::is_empty",
+        deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>"
+    )]
+    pub routed: BTreeMap<ServiceName, RoutedRequests>,
     /// The replicas that have become healthy for the first time, each with the time since the node was told of it.
     #[serde(default, deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
     #[schemars(with = "Vec<(String, Millis)>")]
@@ -82,6 +89,9 @@ pub struct SampleOrder {
     pub next: Millis,
     /// The services on the node that have their own metrics.
     pub scrape: BTreeMap<ServiceName, MetricsEndpoint>,
+    /// The gateways on the node.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub gateways: BTreeSet<ServiceName>,
     /// The host and the port of another node's agent, to measure round trips to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,

@@ -2,7 +2,7 @@ use icefield_pki::KeyPin;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{FullDisk, Trouble};
+use crate::{Condition, FullDisk};
 
 /// The servers of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -11,9 +11,9 @@ pub struct Servers {
     pub schema: u32,
     /// The servers, by name.
     pub servers: Vec<ServerEntry>,
-    /// Their troubles.
+    /// Their conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub troubles: Vec<Trouble>,
+    pub conditions: Vec<Condition>,
 }
 
 /// A server, as the leader sees it.

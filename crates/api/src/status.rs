@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BaseStatus, JobStatus, LogSinkTrouble, NodeState, RebalanceStatus, RolloutPhase, Scale, Stale, SystemReport,
-    Trouble,
+    BaseStatus, Condition, JobStatus, LogSinkTrouble, NodeState, RebalanceStatus, RolloutPhase, Scale, Stale,
+    SystemReport,
 };
 
 /// The status of the cluster.
@@ -29,9 +29,9 @@ pub struct Status {
     pub revision: Option<Revision>,
     /// The servers.
     pub servers: Vec<ServerStatus>,
-    /// The problems of servers and nodes that need an operator's attention.
+    /// Everything that is wrong, the most urgent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub troubles: Vec<Trouble>,
+    pub conditions: Vec<Condition>,
     /// The rebalancing that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceStatus>,
@@ -201,7 +201,7 @@ pub struct ReplicaStatus {
 
 /// The state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum ReplicaState {
     /// It is not placed, or its node has not taken it up yet.
     Pending,
@@ -217,6 +217,8 @@ pub enum ReplicaState {
     Stopping,
     /// Its process has ended or could not be started. It is started again after a pause.
     Failed,
+    /// Its process has failed at least three times in a row, and the present one, if any, has not lasted yet.
+    CrashLoop,
     /// Its process has succeeded and is not started again. This is how attempts of jobs end.
     Completed,
     /// It is placed, and only the leader knows its state, but another server gave the answer.
@@ -240,6 +242,7 @@ impl fmt::Display for ReplicaState {
             Self::Unhealthy => "unhealthy",
             Self::Stopping => "stopping",
             Self::Failed => "failed",
+            Self::CrashLoop => "crash-loop",
             Self::Completed => "completed",
             Self::Unknown => "unknown",
         })

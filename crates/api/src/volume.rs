@@ -1,13 +1,15 @@
 use std::fmt;
 use std::str::FromStr;
 
+use icefield_placement::ReplicaId;
+use icefield_plan::{Epoch, VolumeId};
 use icefield_spec::{Bytes, Name, ReplicaIndex, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{CopyProgress, Stale};
+use crate::{CopyProgress, Stale, VolumeFault};
 
-/// The volumes on nodes' own disks: those that replicas use, and those that were left behind.
+/// The volumes on nodes' own disks: those that replicas use, and orphaned ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
     /// The version of the answer's format.
@@ -19,20 +21,26 @@ pub struct Volumes {
     pub stale: Option<Stale>,
 }
 
-/// The volumes of one owner on one node.
+/// A copy of a volume on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeStatus {
-    /// The owner.
+    /// The replica or job that uses it, or used it last.
     #[serde(flatten)]
     pub owner: VolumeOwner,
-    /// The namespace that they belong to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<Name>,
-    /// The node that they are on.
+    /// Its key in the owner's `volumes`.
+    pub key: Name,
+    /// The volume's identity. The data is in `volumes/ID/data` of the agent's data directory.
+    pub id: VolumeId,
+    /// The epoch of this copy.
+    pub epoch: Epoch,
+    /// The node that it is on.
     pub node: Name,
-    /// Their use.
+    /// Its use.
     #[serde(flatten)]
     pub state: VolumeState,
+    /// The reason why the node's disk does not have this copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<VolumeFault>,
     /// The move to another node that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<VolumeMoving>,
@@ -60,51 +68,51 @@ pub struct VolumeOwner {
     pub index: Option<ReplicaIndex>,
 }
 
-/// The use of volumes.
+/// The use of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum VolumeState {
-    /// The owner is on the volumes' node.
+    /// The owner is on the volume's node.
     Used,
-    /// The owner belongs on the volumes' node, and is not there now.
+    /// The owner belongs on the volume's node, and is not there now.
     Waiting,
-    /// Nothing uses the volumes. The owner gets them back when it is declared again, unless it was released from them.
-    Left {
+    /// Nothing uses the volume.
+    Orphaned {
         /// The time since when this is so, in milliseconds since 1970 (UTC).
         since: Timestamp,
-        /// The reason.
-        reason: LeftReason,
+        /// The reason, which also decides whether its owner gets it back.
+        reason: OrphanReason,
     },
-    /// The volumes are being removed, or their removal has begun and could not be finished.
-    Removing {
-        /// The time since when this is so, in milliseconds since 1970 (UTC).
-        since: Timestamp,
-    },
+    /// The volume is being removed, or its removal has begun and could not be finished.
+    Removing,
 }
 
-/// A reason why volumes were left behind.
+impl VolumeState {
+    /// Returns true if the volume pins its owner to its node.
+    pub const fn is_attached(self) -> bool {
+        matches!(self, Self::Used | Self::Waiting)
+    }
+}
+
+/// The reason why nothing uses a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum LeftReason {
-    /// The service or the job is no longer declared.
-    OwnerGone,
-    /// The service has fewer replicas.
+pub enum OrphanReason {
+    /// The service or job is no longer declared. It gets the volume back when it is.
+    Undeclared,
+    /// The service has fewer replicas. The replica gets the volume back when it returns.
     ScaledDown,
-    /// The service or the job no longer declares volumes.
-    NoVolumes,
-    /// The node is no longer declared.
-    NodeUndeclared,
-    /// The node was removed.
-    NodeRemoved,
-    /// A user released the replica from its volumes, so that it could start elsewhere.
+    /// The owner no longer declares this key. It gets the volume back with the key, unless it is pinned to another node by then.
+    Detached,
+    /// An operator has given it up.
     Released,
-    /// A user moved the volumes to another node. This is the original.
-    Moved,
-    /// This is the copy of a move that was given up.
-    CopyUnused,
+    /// Another node has a newer copy.
+    Outdated,
+    /// A node has reported it, and the cluster has no record of it, as after a restore. It may be the owner's newest data.
+    Unrecorded,
 }
 
-/// Lets a replica start elsewhere, with empty volumes. Its old volumes stay where they are.
+/// Names the owner whose volumes are released, or whose move is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRelease {
@@ -122,10 +130,10 @@ pub struct VolumeMoveRequest {
     pub node: Name,
 }
 
-/// An agent's answer about volumes on its disk.
+/// An agent's response about a volume on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSize {
-    /// The space that their files take.
+    /// The space that its files take.
     pub size: Bytes,
     /// The free space on the disk.
     pub free: Bytes,
@@ -146,17 +154,60 @@ pub struct VolumeMovePreview {
     pub runs: bool,
 }
 
-/// Selects volumes that were left behind, either to remove them with their content or to use them again.
+/// Chooses the copies on one node as the data of their owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeChoice {
     /// The owner.
     pub owner: VolumeOwner,
-    /// The node that they are on.
+    /// The node.
     pub node: Name,
-    /// The namespace that they belong to, if any.
+    /// The volume to prefer if the node has several with one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<Name>,
+    pub id: Option<VolumeId>,
+    /// True if a copy may be chosen although a newer one is known.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_outdated: bool,
+}
+
+/// Deletes an owner's orphaned volumes on one node, with their data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeRemoval {
+    /// The owner.
+    pub owner: VolumeOwner,
+    /// The node.
+    pub node: Name,
+    /// The only volume to delete; absent for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<VolumeId>,
+}
+
+/// Allows the next release of a service or job to drop one of its volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeDetach {
+    /// The service or job.
+    pub service: ServiceName,
+    /// The volume's key in its `volumes`.
+    pub key: Name,
+}
+
+/// The error for a text that is not a [`VolumeOwner`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("volumes belong to a replica like db/0, or to a job like migrate")]
+pub struct InvalidVolumeOwner;
+
+impl VolumeOwner {
+    /// Returns the owner of the volumes that `replica` uses: itself, or its job if it is an attempt of one.
+    pub fn of(replica: &ReplicaId, is_job: bool) -> Self {
+        Self { service: replica.service.clone(), index: (!is_job).then_some(replica.index) }
+    }
+
+    /// Returns the replica; `None` for a job.
+    pub fn replica(&self) -> Option<ReplicaId> {
+        self.index.map(|index| ReplicaId::new(self.service.clone(), index))
+    }
 }
 
 impl fmt::Display for VolumeOwner {
@@ -169,30 +220,25 @@ impl fmt::Display for VolumeOwner {
 }
 
 impl FromStr for VolumeOwner {
-    type Err = String;
+    type Err = InvalidVolumeOwner;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidVolumeOwner> {
         // A last part that is a number is the index of a replica.
         let replica = text.rsplit_once('/').and_then(|(service, index)| Some((service, index.parse().ok()?)));
         let (service, index) = replica.map_or((text, None), |(service, index)| (service, Some(index)));
-        match service.parse() {
-            Ok(service) => Ok(Self { service, index }),
-            Err(_) => Err("volumes belong to a replica like db/0, or to a job like migrate".into()),
-        }
+        Ok(Self { service: service.parse().map_err(|_| InvalidVolumeOwner)?, index })
     }
 }
 
-impl fmt::Display for LeftReason {
+impl fmt::Display for OrphanReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::OwnerGone => "declared no more",
+            Self::Undeclared => "no longer declared",
             Self::ScaledDown => "scaled down",
-            Self::NoVolumes => "has no volumes any more",
-            Self::NodeUndeclared => "its node is declared no more",
-            Self::NodeRemoved => "its node was removed",
+            Self::Detached => "detached",
             Self::Released => "released",
-            Self::Moved => "moved to another node; this is the original",
-            Self::CopyUnused => "copied for a move that was given up",
+            Self::Outdated => "another node has a newer copy",
+            Self::Unrecorded => "found on the node, unknown to the cluster",
         })
     }
 }

@@ -1,13 +1,15 @@
-use icefield_plan::VolumeFolder;
+use icefield_plan::{Epoch, VolumeId};
 use icefield_spec::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An agent's report about volumes that it copies from another node.
+/// An agent's report about a volume that it copies from another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeCopy {
-    /// The folder of the copy; see [`icefield_plan::VolumeFetch::folder`].
-    pub folder: VolumeFolder,
+    /// The volume.
+    pub id: VolumeId,
+    /// The epoch of the copy; see [`icefield_plan::VolumeFetch::epoch`].
+    pub epoch: Epoch,
     /// The state of the copy.
     #[serde(flatten)]
     pub state: CopyState,
@@ -47,6 +49,9 @@ pub enum CopyFailure {
     /// The disk had too little space.
     #[error("its disk has too little space")]
     DiskFull,
+    /// The disk has another copy of the volume, which only an operator may delete.
+    #[error("it has an older copy; `icefield volume remove` deletes that")]
+    Exists,
     /// A file could not be written.
     #[error("a file could not be written there; the log of its agent names it")]
     Unwritable,

@@ -24,7 +24,7 @@ pub use client::{
 pub use http::{Http, HttpOptions};
 pub use keyring::{
     Applicant, AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList,
-    SurveyResult, join, write_secret,
+    SurveyResult, join,
 };
 pub use pace::{Pace, jitter};
 pub use reach::reach;

@@ -59,7 +59,7 @@ export function repeat(signal, millis, work, onError = () => {}) {
 }
 
 /** The cluster as the last server-sent event has left it. It sends "change" after each one. */
-export const live = Object.assign(new EventTarget(), { nodes: new Map(), services: new Map(), servers: [], troubles: [], events: [], isKnown: false });
+export const live = Object.assign(new EventTarget(), { nodes: new Map(), services: new Map(), servers: [], conditions: [], events: [], isKnown: false });
 
 /** Calls `render` now if the cluster is known, and after each change. */
 export function watch(signal, render) {
@@ -112,12 +112,12 @@ export async function follow(signal, onConnection) {
   });
   let [failures, heard] = [0, Date.now()];
   while (!signal.aborted) {
-    await readStream(signal, ({ nodes, services, cluster, servers, troubles, last_event: lastEvent }, isFirst) => {
+    await readStream(signal, ({ nodes, services, cluster, servers, conditions, last_event: lastEvent }, isFirst) => {
       if (isFirst) [live.nodes, live.services].forEach((map) => map.clear());
       if (lastEvent !== live.lastEvent) fetchEvents();
       merge(live.nodes, nodes);
       merge(live.services, services);
-      Object.assign(live, { cluster, servers, troubles, lastEvent, isKnown: true });
+      Object.assign(live, { cluster, servers, conditions, lastEvent, isKnown: true });
       [failures, heard] = [0, Date.now()];
       onConnection(null);
       changed();

@@ -54,7 +54,7 @@ export const tiles = (figures) => h("dl.tiles", figures.filter(Boolean).map(([la
 
 const TONES = {
   good: ["healthy", "ready", "done", "completed"],
-  bad: ["failed", "unhealthy", "lost", "page"],
+  bad: ["failed", "crash-loop", "unhealthy", "lost", "page"],
   warn: ["suspect", "rolling-back", "rolled-back", "pending", "undeclared", "ticket", "paused"],
   soft: ["superseded", "cordoned", "unknown"],
 };

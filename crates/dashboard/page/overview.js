@@ -26,14 +26,25 @@ export function findings({ desired, healthy, rollout, problem, errors, alert }) 
 
 export const findingList = (found) => h("ul.findings", found.map(([tone, ...text]) => h("li", h(`span.dot.${tone}`), text)));
 
+/** Returns the message and the hint of a condition. The name of its service or node is a link. */
+function conditionText({ subject, message, hint }) {
+  const [, object, name] = subject.match(/^(service|node)\/(.*)/) ?? [];
+  const text = hint ? `${message}; ${hint}` : message;
+  const at = name ? ` ${text} `.indexOf(` ${name} `) : -1;
+  return at < 0 ? text : [text.slice(0, at), (object === "node" ? nodeLink : serviceLink)(name), text.slice(at + name.length)];
+}
+
 function allFindings() {
-  const found = [...live.services].flatMap(([name, service]) => findings(service).map(([tone, text]) => [tone, () => [serviceLink(name), ` ${text}`]]));
+  const found = live.conditions.map((condition) => [condition.severity === "page" ? "bad" : "warn", () => conditionText(condition)]);
+  const subjects = new Set(live.conditions.map(({ subject }) => subject));
+  // The rest is worth a look, and is no condition (yet).
+  for (const [name, service] of live.services) {
+    if (!subjects.has(`service/${name}`)) found.push(...findings({ ...service, alert: null }).map(([tone, text]) => [tone, () => [serviceLink(name), ` ${text}`]]));
+  }
   for (const [name, { state, load }] of live.nodes) {
-    if (["lost", "suspect"].includes(state)) found.push([state === "lost" ? "bad" : "warn", () => [nodeLink(name), ` is ${state}`]]);
+    if (state === "suspect") found.push(["warn", () => [nodeLink(name), " is suspect"]]);
     if (load?.[2] >= FULL) found.push(["warn", () => ["The disk of ", nodeLink(name), ` is ${load[2]}% full`]]);
   }
-  const words = { silent: "does not answer", "full-disk": "has a full disk", "old-certificate": "has a certificate that ends soon", "runaway-clock": "has a clock that runs away" };
-  found.push(...live.troubles.map(({ machine, kind }) => ["bad", () => `${machine} ${words[kind] ?? kind}`]));
   return found.sort(([one], [other]) => URGENCY.indexOf(one) - URGENCY.indexOf(other));
 }
 

@@ -53,4 +53,8 @@ export async function picture(page, name, viewport = DESKTOP, colorScheme = "lig
 
 /** Returns the card with this title. */
 export const card = (page, title) => page.locator("section", { has: page.getByRole("heading", { name: title, exact: true, level: 2 }) });
-export const sees = (place, text) => place.getByText(text).first().waitFor();
+
+/** Waits for a text on a page or in a part of it. The error has what the page shows instead. */
+export const sees = (place, text) => place.getByText(text).first().waitFor().catch(async (cause) => {
+  throw new Error(`"${text}" is not in:\n${await (place.page?.() ?? place).locator("body").innerText()}`, { cause });
+});

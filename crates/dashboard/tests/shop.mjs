@@ -8,6 +8,15 @@ import { DESKTOP, PHONE, card, file, icefield, inspect, launch, open, picture, s
 const [dashboard, shop] = process.argv.slice(2);
 const browser = await launch();
 const page = await open(browser, [new URL(dashboard).origin]);
+
+await page.goto(dashboard);
+// The nodes share the disk of the machine that runs the test, which may be nearly full.
+await sees(page, /^All is well$|^The disk of /);
+await page.locator(".findings li", { hasNotText: /^The disk of / }).first().waitFor({ state: "hidden" });
+assert.ok(!page.url().includes("token"));
+await page.getByRole("img", { name: /^Cores in use/ }).waitFor();
+await inspect(page);
+
 const visit = (path) => fetch(new URL(path, shop)).then((answer) => answer.status, () => 0);
 // One request at a time: at a fixed rate, requests would pile up on a busy machine until they time out.
 let shopping = true;
@@ -16,12 +25,6 @@ const customer = (async () => {
     await Promise.all([visit(count % 2 ? "/orders" : "/order/ice"), setTimeout(150)]);
   }
 })();
-
-await page.goto(dashboard);
-await sees(page, "All is well");
-assert.ok(!page.url().includes("token"));
-await page.getByRole("img", { name: /^Cores in use/ }).waitFor();
-await inspect(page);
 
 await icefield("apply", "shop", "--yes", "--no-wait", "-D", "release=faulty");
 await page.getByRole("link", { name: "api", exact: true }).last().click();

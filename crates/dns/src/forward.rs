@@ -1,28 +1,46 @@
-use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
 use domain::base::Message;
 use rand::Rng as _;
 use rand::rngs::OsRng;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
 
 use crate::answer::Transport;
+use crate::resolv_conf::nameservers;
 
-/// The DNS resolvers for names outside the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Forward {
-    /// The resolvers, in the order in which they are asked. Without any, queries for other names are refused.
-    pub resolvers: Vec<SocketAddr>,
+/// The DNS resolvers for names outside the cluster. Without any, queries for such names are refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Forward {
+    /// These, in the order in which they are asked.
+    To(Vec<SocketAddr>),
+    /// Those in a file like `/etc/resolv.conf`. Changes of the file take effect within two seconds.
+    ResolvConf(PathBuf),
+}
+
+impl Forward {
+    /// Returns the present resolvers, without the server's own address `own`.
+    fn resolvers(&self, own: SocketAddr) -> Vec<SocketAddr> {
+        let mut resolvers = match self {
+            Self::To(resolvers) => resolvers.clone(),
+            Self::ResolvConf(path) => nameservers(&fs::read_to_string(path).unwrap_or_default()),
+        };
+        resolvers.retain(|resolver| *resolver != own);
+        resolvers
+    }
 }
 
 /// Forwards queries to other resolvers.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
-    resolvers: Vec<SocketAddr>,
+    forward: Forward,
+    own: SocketAddr,
+    resolvers: watch::Sender<Vec<SocketAddr>>,
     /// Permits for queries in progress.
     permits: Semaphore,
 }
@@ -37,20 +55,32 @@ impl Forwarder {
 
     /// Creates a forwarder to the resolvers of `forward`, without the server's own address `own`.
     pub(crate) fn new(forward: &Forward, own: SocketAddr) -> Self {
-        let resolvers = forward.resolvers.iter().copied().filter(|resolver| *resolver != own).collect();
-        Self { resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
+        let resolvers = watch::Sender::new(forward.resolvers(own));
+        Self { forward: forward.clone(), own, resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
+    }
+
+    /// Reads the resolvers again and again, for as long as it is polled. DHCP clients change them, also long after a boot.
+    pub(crate) async fn follow_changes(&self) {
+        if matches!(self.forward, Forward::To(_)) {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(Duration::from_secs(2)).await;
+            self.resolvers.send_replace(self.forward.resolvers(self.own));
+        }
     }
 
     /// True if there are resolvers to ask.
     pub(crate) fn has_resolvers(&self) -> bool {
-        !self.resolvers.is_empty()
+        !self.resolvers.borrow().is_empty()
     }
 
     /// Forwards `query` and returns the answer with the query's ID. Returns `None` if too many queries are in progress,
     /// or if no resolver answers.
     pub(crate) async fn ask(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let _permit = self.permits.try_acquire().ok()?;
-        for resolver in &self.resolvers {
+        let resolvers = self.resolvers.borrow().clone();
+        for resolver in &resolvers {
             let answer = async {
                 match transport {
                     Transport::Udp => by_packet(query, *resolver).await,

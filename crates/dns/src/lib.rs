@@ -16,7 +16,6 @@ mod tcp;
 mod zone;
 
 pub use forward::Forward;
-pub use resolv_conf::nameservers;
 pub use resolver::QueryCounts;
 pub use server::{DnsError, DnsServer};
 pub use zone::{TTL, Zone};

@@ -1,7 +1,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// Returns the resolvers in a text like `/etc/resolv.conf`. Like the C library, it uses three at most.
-pub fn nameservers(text: &str) -> Vec<SocketAddr> {
+pub(crate) fn nameservers(text: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();
         let word = words.next().filter(|word| *word == "nameserver").and_then(|_| words.next())?;

@@ -25,7 +25,7 @@ impl QueryCounts {
 #[derive(Debug)]
 pub(crate) struct Resolver {
     zone: Arc<RwLock<Zone>>,
-    forwarder: Forwarder,
+    pub(crate) forwarder: Forwarder,
     rotation: AtomicU64,
     /// The places of the queries that wait for endpoints.
     waiting: tokio::sync::Semaphore,
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn other_names_are_looked_up_for_this_machine_alone() {
-        let forward = Forward { resolvers: vec![([192, 0, 2, 1], 53).into()] };
+        let forward = Forward::To(vec![([192, 0, 2, 1], 53).into()]);
         let zone = Arc::new(RwLock::new(Zone::new()));
         let resolver = Resolver::new(zone, &forward, ([10, 0, 0, 1], 53).into(), 1);
         let mut question = MessageBuilder::new_vec().question();

@@ -70,7 +70,8 @@ impl DnsServer {
                 tokio::select! {
                     _ = stopped => {}
                     () = serve_udp(Arc::new(udp), Arc::clone(&resolver)) => {}
-                    () = tcp::serve(tcp, resolver) => {}
+                    () = tcp::serve(tcp, Arc::clone(&resolver)) => {}
+                    () = resolver.forwarder.follow_changes() => {}
                 }
             });
         };

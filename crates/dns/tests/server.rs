@@ -39,7 +39,7 @@ fn endpoints(replicas: u32) -> Vec<Endpoint> {
 }
 
 fn start(zone: &Arc<RwLock<Zone>>, resolvers: Vec<SocketAddr>) -> DnsServer {
-    DnsServer::start(([127, 0, 0, 1], 0).into(), Arc::clone(zone), &Forward { resolvers }, 1).unwrap()
+    DnsServer::start(([127, 0, 0, 1], 0).into(), Arc::clone(zone), &Forward::To(resolvers), 1).unwrap()
 }
 
 fn question(text: &str) -> Vec<u8> {
@@ -157,13 +157,13 @@ fn a_resolver_that_is_silent_holds_up_nobody_else() {
 fn it_never_asks_itself_and_survives_junk() {
     let zone = zone(1);
     let port = start(&zone, Vec::new()).address();
-    let server = DnsServer::start(port, Arc::clone(&zone), &Forward { resolvers: vec![port] }, 1).unwrap();
+    let server = DnsServer::start(port, Arc::clone(&zone), &Forward::To(vec![port]), 1).unwrap();
     assert_eq!(by_packet(port, &question("example.org")).header().rcode(), Rcode::REFUSED);
     for length in 0..64 {
         client().send_to(&vec![0xff; length], server.address()).unwrap();
         let _ = TcpStream::connect(server.address()).unwrap().write_all(&vec![0; length]);
     }
     assert_eq!(addresses(&by_packet(port, &question("web.icefield"))), 1);
-    let everywhere = DnsServer::start(([0, 0, 0, 0], 0).into(), zone, &Forward::default(), 1);
+    let everywhere = DnsServer::start(([0, 0, 0, 0], 0).into(), zone, &Forward::To(Vec::new()), 1);
     assert!(matches!(everywhere, Err(DnsError::Unspecified(_))));
 }

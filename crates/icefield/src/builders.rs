@@ -42,7 +42,7 @@ fn machines(nodes: &[NodeStatus], spec: Option<&Spec>, (label, value): (&str, &s
         .filter(|node| node.state == NodeState::Ready && node.labels.get(label).is_some_and(|is| is == value));
     let line = |node: &NodeStatus| {
         let machine = spec?.fleet_node(node.name.as_str())?.machine;
-        let at_once = (machine.cpu.millis() / 1000).max(1);
+        let at_once = (node.cpu.millis() / 1000).max(1);
         Some(format!("ssh-ng://{}{store} {} - {at_once}", node.address.as_deref()?, machine.system))
     };
     able.filter_map(line).collect()

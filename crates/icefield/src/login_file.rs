@@ -3,7 +3,8 @@ use std::io;
 use std::path::PathBuf;
 
 use icefield_api::{KnownServer, TrustAnswer};
-use icefield_client::{Client, Keyring, KeyringContent, write_secret};
+use icefield_client::{Client, Keyring, KeyringContent};
+use icefield_fs::write_private;
 use icefield_pki::{Bundle, ExpectedPeer, PeerPolicy, Revocations};
 use serde::{Deserialize, Serialize};
 
@@ -68,8 +69,15 @@ impl LoginFile {
         let failed =
             |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot write {}", path.display()), error);
         let text = serde_json::to_vec_pretty(self).map_err(|error| failed(&error))?;
-        let made = path.parent().map_or(Ok(()), fs::create_dir_all);
-        made.and_then(|()| write_secret(&path, &text)).map_err(|error| failed(&error))
+        let write = || {
+            let directory = path.parent().unwrap_or(&path);
+            fs::create_dir_all(directory)?;
+            // Any command may learn of new servers and save them, also two at once.
+            let lock = fs::File::open(directory)?;
+            lock.lock()?;
+            write_private(&path, &text)
+        };
+        write().map_err(|error| failed(&error))
     }
 
     /// Returns true if one of `urls` belongs to a server of this cluster.

@@ -1,7 +1,7 @@
 //! Files and folders that control what this user's commands do, so they must not come from anybody else.
 
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -57,24 +57,6 @@ pub(crate) fn read_own(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Writes a file that only this user can read. Readers see either the old content or the new, never a part of it. A crash of
-/// the machine may lose the file.
-///
-/// # Errors
-/// The file cannot be written.
-pub(crate) fn write_own(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    // A draft from an earlier run may be open in another process, or be a link.
-    match fs::remove_file(&draft) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
-    file.write_all(content)?;
-    fs::rename(&draft, path)
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{chown, symlink};
@@ -93,7 +75,7 @@ mod tests {
         let path = folder.join("file");
         // A draft from an earlier run, which others could read.
         fs::write(folder.join("file.new"), "old").unwrap();
-        write_own(&path, b"new").unwrap();
+        icefield_fs::write_private(&path, b"new").unwrap();
         assert_eq!((read_own(&path).unwrap(), mode(&path)), (b"new".to_vec(), 0o600));
         fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();
         assert_eq!(mode(&own_folder(&folder).unwrap()), 0o755);

@@ -147,6 +147,14 @@ pub(crate) fn service_progress(service: &ServiceStatus, without_place: usize) ->
     if let Some(rollout) = rollout.filter(rests) {
         line.push_str(&format!(", {}{}", rollout.message, since(rollout)));
     } else if let Some(slow) = service.replicas.iter().find(|replica| replica.state != ReplicaState::Healthy) {
+        // Only the rollout knows what it does about an extra replica without a node.
+        let has_extra = service.replicas.len() > service.desired as usize;
+        if let Some(rollout) = rollout
+            && has_extra
+            && service.replicas.iter().any(|replica| replica.node.is_none())
+        {
+            line.push_str(&format!(", {}", rollout.message));
+        }
         line.push_str(&format!(", {name}/{} is {}", slow.index, slow.state));
         if let Some(message) = &slow.message {
             line.push_str(&format!(" ({message})"));
@@ -262,7 +270,7 @@ pub(crate) mod tests {
             leader: None,
             revision: Some(revision),
             servers: Vec::new(),
-            troubles: Vec::new(),
+            conditions: Vec::new(),
             rebalance: None,
             hold: None,
             stale: None,

@@ -24,7 +24,8 @@ pub(crate) struct WantedArgs {
     pub(crate) source: SourceArgs,
     #[command(flatten)]
     pub(crate) part: DeclarationArgs,
-    /// Use the spec of this earlier version (see `icefield history`) instead of a file's. Secrets keep their present values
+    /// Use the spec of this earlier version (see `icefield history`) instead of a file's. Secrets and `icefield scale` keep their
+    /// present values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
     /// Change only this service or job to what the file declares, and leave everything else as it is; may be given several times

@@ -105,9 +105,9 @@ impl MachineSize {
         Cpu::from_millis((self.cores * 1_000).into())
     }
 
-    /// Returns the memory for replicas: all but a sixteenth for the kernel, and 256 MiB for the system and the agent.
+    /// Returns the memory for replicas.
     pub fn memory(self) -> Bytes {
-        Bytes::new((self.memory_mib - self.memory_mib / 16).saturating_sub(256).max(64) << 20)
+        icefield_spec::Machine::usable_memory(Bytes::new(self.memory_mib << 20))
     }
 
     pub(crate) fn of_hetzner(name: &str) -> Result<Self, UnknownMachineType> {

@@ -7,7 +7,7 @@ use icefield_api::{ObjectiveStatus, ServiceKpis, Severity};
 use icefield_spec::{Millis, Name, Objective, Service, ServiceName};
 
 use crate::history::{DAY, History, HistoryError, Points};
-use crate::recorder::{Subject, slow_column};
+use crate::recorder::{ROUTED_ERRORS, ROUTED_REQUESTS, Subject, slow_column};
 
 /// One condition for an alert.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -71,11 +71,19 @@ impl ServiceHistory {
         Some(((self.over("errors_total", seconds).unwrap_or(0.0) + slow.unwrap_or(0.0)) / requests).min(1.0))
     }
 
-    /// Returns the bad share of a window. A service that is down counts no requests, so its outages are added by their time.
+    /// Returns the share of the requests through gateways that have failed.
+    fn bad_routed_requests(&self, seconds: u32) -> Option<f64> {
+        let requests = self.over(ROUTED_REQUESTS, seconds).filter(|requests| *requests > 0.0)?;
+        Some((self.over(ROUTED_ERRORS, seconds).unwrap_or(0.0) / requests).min(1.0))
+    }
+
+    /// Returns the bad share of a window: by the service's own account or by the gateways', whichever is worse. A service that is
+    /// down counts no requests, so its outages are added by their time.
     fn bad_share(&self, objective: &Objective, seconds: u32) -> Option<f64> {
         let down = self.over("down_total", seconds).map(|down| (down / f64::from(seconds)).min(1.0));
         let requests = self.bad_requests(objective.latency, seconds);
-        down.or(requests).map(|_| 1.0 - (1.0 - down.unwrap_or(0.0)) * (1.0 - requests.unwrap_or(0.0)))
+        let own = down.or(requests).map(|_| 1.0 - (1.0 - down.unwrap_or(0.0)) * (1.0 - requests.unwrap_or(0.0)));
+        own.into_iter().chain(self.bad_routed_requests(seconds)).reduce(f64::max)
     }
 
     /// Returns the state of an objective.
@@ -139,8 +147,12 @@ impl ServiceHistory {
             starts: starts.unwrap_or(0.0) as u64,
             start_seconds: self.over("start_seconds_total", seconds).zip(starts).map(|(sum, starts)| sum / starts),
             slowest_start_seconds: self.over("start_seconds_max", seconds),
-            requests,
-            errors: self.bad_requests(None, seconds),
+            requests: requests.or_else(|| self.over(ROUTED_REQUESTS, seconds)),
+            errors: self
+                .bad_requests(None, seconds)
+                .into_iter()
+                .chain(self.bad_routed_requests(seconds))
+                .reduce(f64::max),
             deadline: service.deadline,
             in_time,
             unknowable,

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use icefield_api::{Line, NodeSample, NodeState, RoundTrips, ServiceSample, ServiceStatus, Status};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Flow, Millis, Name, ReplicaIndex, Service, ServiceIndex, ServiceName, Spec, Timestamp};
+use icefield_spec::{
+    Flow, Millis, Name, ReplicaIndex, RoutedRequests, Service, ServiceIndex, ServiceName, Spec, Timestamp,
+};
 
 use crate::deadline;
 use crate::exposition::is_down;
@@ -41,6 +43,10 @@ pub fn slow_column(limit: Millis) -> String {
     format!("slower_{}ms_total", limit.get())
 }
 
+/// The columns with the requests that gateways have routed to a service, and with those that failed.
+pub(crate) const ROUTED_REQUESTS: &str = "gateway_requests_total";
+pub(crate) const ROUTED_ERRORS: &str = "gateway_errors_total";
+
 /// The values that the history takes each second. This bounds its size, because the step gets longer as the fleet grows.
 const VALUES_PER_SECOND: usize = 3_000;
 /// The most values of one step. Beyond that, single replicas and the own values of services are left out.
@@ -75,6 +81,8 @@ pub struct Frame {
     pub loads: BTreeMap<Name, NodeLoad>,
     /// The services whose own metrics could not be read.
     pub problems: BTreeMap<ServiceName, Line>,
+    /// The requests that gateways have routed to each service.
+    pub routed: BTreeMap<ServiceName, RoutedRequests>,
     /// The traffic through the mesh, as each node has reported it for its own callers.
     pub traffic: Vec<Flow>,
 }
@@ -92,6 +100,7 @@ pub struct Recorder {
     nodes: BTreeMap<Name, NodeLoad>,
     services: BTreeMap<ServiceName, Tally>,
     traffic: BTreeMap<Name, Vec<Flow>>,
+    routed: BTreeMap<ServiceName, RoutedRequests>,
 }
 
 #[derive(Debug, Default)]
@@ -148,6 +157,12 @@ impl Recorder {
         }
     }
 
+    /// Adds requests that a gateway has routed to `service`.
+    pub fn add_routed(&mut self, service: ServiceName, routed: RoutedRequests) {
+        let sum = self.routed.entry(service).or_default();
+        *sum = sum.plus(RoutedRequests { errors: routed.errors.min(routed.requests), ..routed });
+    }
+
     /// Ends the step, and returns its rows.
     pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
@@ -159,6 +174,9 @@ impl Recorder {
             let Some(declared) = spec.services.get(&service.name) else { continue };
             let tally = self.services.remove(&service.name).unwrap_or_default();
             let mut own = self.service_row(time, service, &tally);
+            if let Some(RoutedRequests { requests, errors }) = self.routed.get(&service.name).copied() {
+                own.extend(row([(ROUTED_REQUESTS, Some(requests as f32)), (ROUTED_ERRORS, Some(errors as f32))]));
+            }
             if let Some(sample) = tally.own {
                 own.extend(request_row(declared, &sample));
                 if let Some((limit, sender)) = declared.deadline.zip(declared.deadline_from.clone()) {
@@ -203,7 +221,13 @@ impl Recorder {
         ];
         rows.insert(Subject::Cluster.key(), row(cluster));
         let rows = rows.into_iter().map(|(subject, row)| (subject, Points::one(time, row))).collect();
-        Frame { rows, loads: self.nodes, problems, traffic: self.traffic.into_values().flatten().collect() }
+        Frame {
+            rows,
+            loads: self.nodes,
+            problems,
+            routed: self.routed,
+            traffic: self.traffic.into_values().flatten().collect(),
+        }
     }
 
     fn service_row(&self, (_, seconds): Interval, service: &ServiceStatus, tally: &Tally) -> Row {

@@ -1,6 +1,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use icefield_fs::Durability;
 use icefield_spec::{Revision, ServiceName, StorePath};
 use serde::{Deserialize, Serialize};
 
@@ -58,10 +59,9 @@ impl BuildCache {
     pub(crate) fn store(&self, target: &Target, built: &Built) -> Result<(), NixError> {
         let path = self.record(&target.key);
         let text = serde_json::to_string(built).expect("declared types can be written as JSON");
-        let beside = path.with_extension(format!("{}.new", std::process::id()));
         make_folder_of(&path)?;
-        fs::write(&beside, text).map_err(NixError::file("write", &beside))?;
-        fs::rename(&beside, &path).map_err(NixError::file("write", &path))
+        icefield_fs::replace(&path, text.as_bytes(), 0o644, Durability::ThisBoot)
+            .map_err(NixError::file("write", &path))
     }
 
     /// Writes the expression of `target`, and returns its folder.

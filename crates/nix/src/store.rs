@@ -55,6 +55,14 @@ impl Nix {
         Call::new(command, format!("fetching {path}")).timeout(COPY_TIMEOUT).run().map(drop)
     }
 
+    /// Deletes all paths of the store that no root and no running process refers to.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be changed.
+    pub fn collect_garbage(&self) -> Result<(), NixError> {
+        Call::new(self.command(["store", "gc"]), "collecting garbage").timeout(COPY_TIMEOUT).run().map(drop)
+    }
+
     /// Opens the store, and creates it if it does not exist.
     pub(crate) fn open_store(&self) -> Result<(), NixError> {
         Call::new(self.command(["store", "ping"]), "opening the store").run().map(drop)

@@ -35,8 +35,10 @@ struct Record {
 impl Authority {
     /// The validity of an authority: ten years.
     pub const LIFETIME: Duration = Duration::from_secs(3652 * 24 * 3600);
-    /// The time by which a certificate starts before its issue, so that clocks may differ by that much.
-    pub const BACKDATE: Duration = Duration::from_secs(3600);
+    /// The time by which a certificate starts before its issue, so that clocks may differ by that much. A hardware clock in local
+    /// time is up to 14 hours ahead. A machine that joined with it could not get an earlier certificate once the clock is corrected,
+    /// because certificates are revoked by their start.
+    pub const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
     /// Creates an authority for `cluster`, valid for [`LIFETIME`](Self::LIFETIME) from `now`.
     ///
@@ -63,7 +65,8 @@ impl Authority {
         Ok(Self { certificate, key })
     }
 
-    /// Issues a certificate for the key of `request` that names `identity`, valid from an hour before `now` until `validity` after it, or until the authority ends.
+    /// Issues a certificate for the key of `request` that names `identity`, valid from a day before `now` until `validity` after it,
+    /// or until the authority ends.
     ///
     /// The request's signature is checked, and only its key is used. The caller must check that the requester may be
     /// `identity`.
@@ -143,8 +146,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// Returns the parameters that all certificates share: a random serial number, and a validity from an hour before
-/// `now`.
+/// Returns the parameters that all certificates share: a random serial number, and a validity from a day before `now`.
 fn params(now: Timestamp, ends: i64) -> Result<CertificateParams, PkiError> {
     let time = |seconds| OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| PkiError::InvalidTime(now));
     let mut serial = [0; 16];

@@ -73,6 +73,11 @@ impl Credential {
         self.chain.expires()
     }
 
+    /// Returns true if the certificate's validity period contains `now`.
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
+        (self.chain.starts()..self.expires()).contains(&now)
+    }
+
     /// Returns the time at which to ask for the next certificate: around half of
     /// the validity after the issue. `jitter`, from 0 to 1, spreads that from 45 % to 55 %, so that machines whose
     /// certificates were issued together do not renew them together.

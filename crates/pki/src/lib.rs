@@ -82,6 +82,7 @@ mod request;
 mod revocations;
 mod schema;
 mod service;
+mod site;
 mod tls;
 mod token;
 
@@ -100,6 +101,7 @@ pub use request::SigningRequest;
 pub use revocations::Revocations;
 pub use rustls;
 pub use service::{ServiceCredential, parse_port_name, port_name, service_of};
+pub use site::{SiteCertificate, SiteCertificateError};
 pub use tls::{
     ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, server_config,
     untrusting_config,

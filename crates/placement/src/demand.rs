@@ -38,6 +38,8 @@ pub struct Demand {
     /// True if these replicas run beside the service's own ones for a while, as during a blue/green rollout. They are
     /// spread separately: neither kind takes the other into account.
     pub beside: bool,
+    /// True if these replicas take only room that is free: no other replica is evicted or moved for them.
+    pub optional: bool,
     /// True if room was kept for these replicas and is free now. They are placed before others of their priority, which could take it.
     pub had_reservation: bool,
 }
@@ -67,6 +69,7 @@ impl Demand {
             ties: BTreeMap::new(),
             survives_loss: service.daemon || unit.is_tied(),
             beside: false,
+            optional: false,
             had_reservation: false,
         }
     }

@@ -60,6 +60,7 @@ pub fn node_plan<'a>(
         replicas: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
+        recovering: false,
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
         mesh: None,
@@ -80,8 +81,7 @@ pub fn node_plan<'a>(
         let wiring = PlannedReplica {
             revision: assignment.revision,
             ports: assignment.ports.clone(),
-            volumes: None,
-            folder: None,
+            volumes: BTreeMap::new(),
             restart: 0,
             uses,
             size: None,

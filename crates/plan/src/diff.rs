@@ -34,7 +34,7 @@ pub enum ReplicaChange {
     Revised,
     /// The replica has the same revision and other ports.
     Rewired,
-    /// The replica has the same revision and ports, and its volumes are in another folder.
+    /// The replica has the same revision and ports, and other volumes.
     Remounted,
     /// The replica has another process, because a user requested a restart between the two plans.
     Restarted,
@@ -57,7 +57,7 @@ pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
             None => ReplicaChange::Added,
             Some(before) if before.revision != replica.revision => ReplicaChange::Revised,
             Some(before) if before.ports != replica.ports => ReplicaChange::Rewired,
-            Some(before) if before.volumes != replica.volumes => ReplicaChange::Remounted,
+            Some(before) if before.volume_ids() != replica.volume_ids() => ReplicaChange::Remounted,
             Some(before) if before.restart != replica.restart => ReplicaChange::Restarted,
             Some(_) => continue,
         };

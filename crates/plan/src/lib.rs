@@ -12,7 +12,7 @@ mod generation;
 mod generation_number;
 mod mesh;
 mod node_plan;
-mod volume_folder;
+mod volume;
 
 pub use compile::{Fleet, compile, node_plan, units_of};
 pub use diff::{PlanDiff, ReplicaChange, diff};
@@ -21,7 +21,5 @@ pub use generation::Generation;
 pub use generation_number::GenerationNumber;
 pub use icefield_placement::ReplicaId;
 pub use mesh::PlannedMesh;
-pub use node_plan::{
-    NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, VolumeFetch, VolumeSend,
-};
-pub use volume_folder::{InvalidVolumeFolder, VolumeFolder};
+pub use node_plan::{NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit};
+pub use volume::{Epoch, InvalidVolumeId, PlannedVolume, Preparation, VolumeFetch, VolumeId, VolumeSend};

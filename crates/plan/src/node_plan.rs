@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_placement::ReplicaId;
@@ -9,7 +9,7 @@ use icefield_spec::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{PlannedMesh, VolumeFolder};
+use crate::{PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 
 /// The schema version of node plans. An agent refuses a plan with any other.
 pub const PLAN_SCHEMA: u32 = 1;
@@ -40,12 +40,16 @@ pub struct NodePlan {
     /// The replicas that run on this node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replicas: BTreeMap<ReplicaId, PlannedReplica>,
-    /// The replicas whose volumes move away from this node. They do not run meanwhile.
+    /// The volumes that move away from this node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub sends: BTreeMap<ReplicaId, VolumeSend>,
-    /// The replicas whose volumes this node copies from another one.
+    pub sends: BTreeMap<VolumeId, VolumeSend>,
+    /// The volumes that this node copies from others.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub fetches: BTreeMap<ReplicaId, VolumeFetch>,
+    pub fetches: BTreeMap<VolumeId, VolumeFetch>,
+    /// True while the servers may know less than the node, because they were restored from a backup. The agent then changes no
+    /// replica with volumes; see [`Self::keep_stateful_replicas`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recovering: bool,
     /// The log sinks that get the output of these replicas.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub log_sinks: BTreeMap<ServiceName, LogSink>,
@@ -72,30 +76,6 @@ pub struct PlannedGateway {
     /// The newest version of each of its secrets that exists, also of the one with the certificates from ACME.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<Name, SecretVersion>,
-}
-
-/// Volumes that another node copies from this one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct VolumeSend {
-    /// The folder with the volumes on this node.
-    pub folder: VolumeFolder,
-    /// The only node that may copy them.
-    pub to: Name,
-}
-
-/// Volumes that this node copies from another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct VolumeFetch {
-    /// The node that has the volumes.
-    pub from: Name,
-    /// The URL of that node's agent.
-    pub url: String,
-    /// The folder there.
-    pub source: VolumeFolder,
-    /// The folder for the copy on this node. No other copy has the same name.
-    pub folder: VolumeFolder,
 }
 
 /// A NixOS system that a node must run, and the conditions for switching to it.
@@ -142,13 +122,9 @@ pub struct PlannedReplica {
     /// The replica's ports, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<Name, u16>,
-    /// The namespace in which the replica's volumes were created, whose folder holds them. `None` if they were created
-    /// in no namespace, or before each namespace had its own folder.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volumes: Option<Name>,
-    /// The folder with the replica's volumes; `None` if that is the one that its name and [`Self::volumes`] lead to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub folder: Option<VolumeFolder>,
+    /// The replica's volumes on the node's disk, by their keys in the unit. It does not start while one is absent here.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<Name, PlannedVolume>,
     /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
@@ -165,6 +141,13 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+impl PlannedReplica {
+    /// Returns the IDs of its volumes, by key.
+    pub fn volume_ids(&self) -> BTreeMap<Name, VolumeId> {
+        self.volumes.iter().map(|(key, volume)| (key.clone(), volume.id)).collect()
+    }
+}
+
 impl NodePlan {
     /// Returns the hash of the plan's content.
     pub fn hash(&self) -> Revision {
@@ -174,5 +157,24 @@ impl NodePlan {
     /// Returns the unit of `replica`, if the replica is in the plan.
     pub fn unit(&self, replica: &ReplicaId) -> Option<&PlannedUnit> {
         self.units.get(&self.replicas.get(replica)?.revision)
+    }
+
+    /// Returns the replicas that have volumes of any kind.
+    pub fn stateful_replicas(&self) -> impl Iterator<Item = (&ReplicaId, &PlannedReplica)> {
+        self.replicas.iter().filter(|(id, _)| self.unit(id).is_some_and(|planned| !planned.unit.volumes.is_empty()))
+    }
+
+    /// Replaces the replicas with volumes by those of `previous`, the plan that the node has followed so far.
+    pub fn keep_stateful_replicas(&mut self, previous: Option<&Self>) {
+        let offered: BTreeSet<ReplicaId> = self.stateful_replicas().map(|(id, _)| id.clone()).collect();
+        self.replicas.retain(|id, _| !offered.contains(id));
+        if let Some(previous) = previous {
+            self.replicas.extend(previous.stateful_replicas().map(|(id, replica)| (id.clone(), replica.clone())));
+            for (revision, unit) in &previous.units {
+                self.units.entry(*revision).or_insert_with(|| unit.clone());
+            }
+        }
+        let used: BTreeSet<Revision> = self.replicas.values().map(|replica| replica.revision).collect();
+        self.units.retain(|revision, _| used.contains(revision));
     }
 }

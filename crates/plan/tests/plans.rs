@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_plan::{
-    Fleet, Generation, GenerationNumber, NodePlan, PlannedSystem, ReplicaChange, compile, diff, endpoints,
-    endpoints_in, node_plan, units_of,
+    Epoch, Fleet, Generation, GenerationNumber, NodePlan, PlannedSystem, PlannedVolume, ReplicaChange, VolumeId,
+    compile, diff, endpoints, endpoints_in, node_plan, units_of,
 };
 use icefield_spec::{Millis, Name, ReplicaIndex, Spec, Timestamp};
 use proptest::prelude::*;
@@ -133,7 +133,7 @@ fn a_restart_and_other_volumes_are_differences_in_both_directions() {
     let mut new = old.clone();
     new.replicas.get_mut(&ReplicaId::new(name("web"), ReplicaIndex::new(0))).expect("it is there").restart = 1;
     new.replicas.get_mut(&ReplicaId::new(name("web"), ReplicaIndex::new(1))).expect("it is there").volumes =
-        Some(name("team"));
+        [(name("data"), PlannedVolume { id: VolumeId::derive(&0), epoch: Epoch::FIRST, preparation: None })].into();
     for found in [diff(&old, &new), diff(&new, &old)] {
         let changes: Vec<_> = found.replicas.iter().map(|(_, change)| *change).collect();
         assert_eq!(changes, [ReplicaChange::Restarted, ReplicaChange::Remounted]);

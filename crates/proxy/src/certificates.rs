@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 use std::{fmt, fs};
 
-use icefield_spec::{GatewayTls, ProxyConfig};
+use icefield_pki::SiteCertificate;
+use icefield_spec::{GatewayTls, ProxyConfig, Timestamp};
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
-use x509_parser::extensions::GeneralName;
 
 use crate::table::CurrentTable;
 
@@ -29,6 +29,8 @@ const SELF_SIGNED: &str = "self-signed.pem";
 pub(crate) struct Certificates {
     /// The certificates by host name, a wildcard's without its `*`.
     by_name: HashMap<String, Arc<Certificate>>,
+    /// The first valid certificate, for clients that name no host.
+    first: Option<Arc<CertifiedKey>>,
     /// The certificate for all other names.
     self_signed: Option<Arc<CertifiedKey>>,
     tls_challenges: HashMap<String, Arc<CertifiedKey>>,
@@ -37,22 +39,8 @@ pub(crate) struct Certificates {
 }
 
 struct Certificate {
-    key: Arc<CertifiedKey>,
-    names: Vec<String>,
-    /// The end of its validity, in seconds since 1970.
-    ends: i64,
+    site: SiteCertificate,
     is_valid: bool,
-}
-
-/// The reason why a text is of no use as a certificate. It has nothing of the text, which may hold a key.
-#[derive(Debug, thiserror::Error)]
-enum Unusable {
-    #[error("it has no certificate as PEM")]
-    NoCertificate,
-    #[error("it has no private key as PEM")]
-    NoKey,
-    #[error("its private key does not belong to its first certificate")]
-    OtherKey,
 }
 
 impl Certificates {
@@ -77,17 +65,20 @@ impl Certificates {
     }
 
     fn add(&mut self, source: &str, pem: &str) {
-        let certificate = match Certificate::from_pem(pem) {
-            Ok(certificate) => Arc::new(certificate),
+        let site = match SiteCertificate::from_pem(pem) {
+            Ok(site) => site,
             Err(error) => return tracing::warn!("{source} is not used: {error}"),
         };
-        if !certificate.is_valid {
-            tracing::warn!("{source} has expired or is not valid yet; clients will refuse it");
+        let validity = site.check(Timestamp::EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default().into());
+        match validity {
+            Ok(()) => self.first = self.first.take().or_else(|| Some(Arc::clone(&site.key))),
+            Err(error) => tracing::warn!("clients will refuse {source}: {error}"),
         }
-        for name in &certificate.names {
+        let certificate = Arc::new(Certificate { site, is_valid: validity.is_ok() });
+        for name in &certificate.site.names {
             let known =
                 self.by_name.entry(name.trim_start_matches('*').into()).or_insert_with(|| Arc::clone(&certificate));
-            if (known.is_valid, known.ends) < (certificate.is_valid, certificate.ends) {
+            if (known.is_valid, known.site.not_after) < (certificate.is_valid, certificate.site.not_after) {
                 *known = Arc::clone(&certificate);
             }
         }
@@ -96,33 +87,13 @@ impl Certificates {
     fn for_host(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
         let wildcard = host.find('.').and_then(|dot| self.by_name.get(&host[dot..]));
         let found = wildcard.into_iter().chain(self.by_name.get(host)).max_by_key(|certificate| certificate.is_valid);
-        found.map(|certificate| &certificate.key)
-    }
-}
-
-impl Certificate {
-    fn from_pem(pem: &str) -> Result<Self, Unusable> {
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect();
-        let leaf = chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
-        let (_, leaf) = leaf.ok_or(Unusable::NoCertificate)?;
-        let names =
-            leaf.subject_alternative_name().ok().flatten().into_iter().flat_map(|names| &names.value.general_names);
-        let names = names.filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-            _ => None,
-        });
-        let (names, ends, is_valid) =
-            (names.collect(), leaf.validity().not_after.timestamp(), leaf.validity().is_valid());
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Unusable::NoKey)?;
-        let key =
-            CertifiedKey::from_der(chain.clone(), key, &ring::default_provider()).map_err(|_| Unusable::OtherKey)?;
-        Ok(Self { key: Arc::new(key), names, ends, is_valid })
+        found.map(|certificate| &certificate.site.key)
     }
 }
 
 /// Returns a self-signed certificate for `names`: the saved one if it has them all.
 fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
-    let saved = fs::read_to_string(SELF_SIGNED).ok().and_then(|pem| Certificate::from_pem(&pem).ok());
+    let saved = fs::read_to_string(SELF_SIGNED).ok().and_then(|pem| SiteCertificate::from_pem(&pem).ok());
     if let Some(saved) = saved.filter(|saved| names.iter().all(|name| saved.names.contains(name))) {
         return Some(saved.key);
     }
@@ -134,7 +105,7 @@ fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
     if let Err(error) = file.and_then(|mut file| file.write_all(pem.as_bytes())) {
         tracing::warn!("the self-signed certificate will change with the next start: {error}");
     }
-    Some(Certificate::from_pem(&pem).ok()?.key)
+    Some(SiteCertificate::from_pem(&pem).ok()?.key)
 }
 
 /// Returns the certificate that answers a challenge of TLS-ALPN-01.
@@ -165,7 +136,8 @@ impl ResolvesServerCert for Resolver {
         if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_PROTOCOL])) {
             return certificates.tls_challenges.get(host).cloned();
         }
-        certificates.for_host(host).or(certificates.self_signed.as_ref()).cloned()
+        let own = if host.is_empty() { certificates.first.as_ref() } else { certificates.for_host(host) };
+        own.or(certificates.self_signed.as_ref()).cloned()
     }
 }
 
@@ -177,6 +149,9 @@ impl fmt::Debug for Resolver {
 
 #[cfg(test)]
 mod tests {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject as _;
+
     use super::*;
 
     fn pem(name: &str, until: i32) -> (String, String) {

@@ -32,6 +32,7 @@ mod overload;
 mod read_to_end;
 mod record;
 mod replica;
+mod request_counts;
 mod stream;
 mod supervisor;
 mod table;

@@ -13,6 +13,7 @@ use crate::certificates::Certificates;
 use crate::http::Users;
 use crate::limits::RateLimiter;
 use crate::mesh::MeshTable;
+use crate::request_counts::RequestCounter;
 
 /// One version of the routes, with the replicas that they lead to.
 pub(crate) struct Table {
@@ -33,6 +34,8 @@ pub(crate) struct Rule {
     /// A hash of the host, the path and the rate limit, so that the counts of clients outlast a table.
     pub(crate) key: u64,
     pub(crate) balancer: Balancer,
+    /// The counters of the services that get a share of its requests.
+    pub(crate) counters: Vec<Arc<RequestCounter>>,
     pub(crate) auth: Option<Auth>,
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
@@ -102,7 +105,13 @@ impl Table {
             });
             let header = |(name, value): (&String, &String)| Some((name.parse().ok()?, value.parse().ok()?));
             let rate = route.rate_limit.map(|limit| (limit.requests, limit.per.get()));
+            let backends = if let RouteAction::Forward(to) = &route.to { to.as_slice() } else { &[] };
             let rule = Rule {
+                counters: backends
+                    .iter()
+                    .filter(|to| to.weight > 0)
+                    .map(|to| RequestCounter::of(&to.service))
+                    .collect(),
                 route: route.clone(),
                 key: BuildHasherDefault::<DefaultHasher>::new().hash_one((route.pattern(), rate)),
                 balancer: if let RouteAction::Forward(to) = &route.to { balancer(to) } else { Balancer::default() },

@@ -21,7 +21,7 @@ use crate::limits::Slots;
 use crate::listener::Listener;
 use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
-use crate::{ProxyFiles, certificates, handover, http, mesh, stream};
+use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
 
 /// The most handshakes of the mesh at once. A stranger can make each take 80 KiB.
 const STRANGERS: u32 = 800;
@@ -124,6 +124,8 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let following = is_mesh.then(|| mesh::follow_table(Arc::clone(proxy)));
     if is_mesh {
         accepting.spawn(mesh::report_traffic());
+    } else {
+        accepting.spawn(request_counts::report());
     }
     for Listener { name, socket } in listeners {
         let proxy = Arc::clone(proxy);

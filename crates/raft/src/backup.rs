@@ -8,9 +8,7 @@ use bytes::Bytes;
 use icefield_api::StateVersion;
 use icefield_cluster::State;
 use icefield_spec::Timestamp;
-use openraft::{CommittedLeaderId, EntryPayload};
-use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use openraft::EntryPayload;
 
 use super::disk::Disk;
 use super::folder::{LABEL, Label, clear_removed};
@@ -20,7 +18,7 @@ use super::log::{self, Change, LogFiles};
 use super::members::Member;
 use super::propose::ProposeError;
 use super::snapshot::{self, Position, SnapshotFile};
-use super::types::{LogId, Membership, Vote};
+use super::types::{Membership, Vote, log_id};
 
 /// The reason why a backup could not be restored, or a folder not recovered.
 #[derive(Debug, thiserror::Error)]
@@ -183,9 +181,7 @@ pub fn read_folder(disk: &Arc<dyn Disk>) -> Result<FolderContents, FolderError> 
 
 /// Returns a random name for a new group, so that no other group has the same one.
 pub fn new_group() -> String {
-    let mut name = [0; 16];
-    SmallRng::from_entropy().fill_bytes(&mut name);
-    name.iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{:032x}", rand10::random::<u128>())
 }
 
 /// Writes the folder of a group with one server. The label is written last: without it, the folder does not count as a
@@ -200,8 +196,8 @@ fn write_new_group(
 ) -> Result<(), FolderError> {
     state.begin_anew(&me.name, now);
     let label = Label::alone(&me.name, group);
-    let applied = LogId::new(CommittedLeaderId::new(1, label.number), 1);
-    let members = openraft::Membership::new(vec![[label.number].into()], BTreeMap::from([(label.number, me)]));
+    let applied = log_id(1, label.number, 1);
+    let members = openraft::Membership::from(BTreeMap::from([(label.number, me)]));
     let membership = Membership::new(Some(applied), members);
     let position = Position { applied: Some(applied), membership, commands };
     clear_removed(&**disk).map_err(|source| FolderError::Io { path: disk.path(""), source })?;

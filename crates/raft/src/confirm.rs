@@ -1,9 +1,9 @@
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, RaftError};
+use openraft::LinearizerOption;
+use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
 
 use super::machine::Shared;
 use super::propose::ProposeError;
@@ -19,8 +19,6 @@ pub(super) struct Confirmer {
 impl Confirmer {
     /// The timeout for a majority to confirm the leader.
     const TIMEOUT: Duration = Duration::from_secs(2);
-    /// The pause before the next attempt.
-    const PAUSE: Duration = Duration::from_millis(20);
 
     /// Creates a confirmer, and the future that does its work and must be polled.
     pub(super) fn new(raft: Raft, shared: Shared) -> (Self, impl Future<Output = ()>) {
@@ -56,22 +54,14 @@ async fn run(
 }
 
 async fn confirm(raft: &Raft) -> Result<(), ProposeError> {
-    let until = Instant::now() + Confirmer::TIMEOUT;
-    loop {
-        let confirmed = tokio::time::timeout_at(until, raft.ensure_linearizable()).await;
-        match confirmed {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
-                return Err(ProposeError::NotLeader);
-            }
-            Ok(Err(RaftError::Fatal(fatal))) => return Err(ProposeError::Stopped(fatal.to_string())),
-            // Followers may just be slow for a moment, so this is tried again.
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))))
-                if Instant::now() + Confirmer::PAUSE < until =>
-            {
-                tokio::time::sleep(Confirmer::PAUSE).await;
-            }
-            Ok(Err(_)) | Err(_) => return Err(ProposeError::Unconfirmed),
+    // Only acknowledgements of heartbeats after this call count, so that the read depends on no clock.
+    let read_index = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(Confirmer::TIMEOUT);
+    match tokio::time::timeout(Confirmer::TIMEOUT, raft.ensure_linearizable(read_index)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => Err(ProposeError::NotLeader),
+        Ok(Err(RaftError::Fatal(fatal))) => Err(ProposeError::Stopped(fatal.to_string())),
+        Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
+            Err(ProposeError::Unconfirmed)
         }
     }
 }

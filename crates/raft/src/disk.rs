@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -136,21 +136,7 @@ impl Disk for FolderDisk {
     }
 
     fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        let path = self.path(name);
-        let draft = path.with_extension("new");
-        let written =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft).and_then(|mut file| {
-                file.set_permissions(Permissions::from_mode(0o600))?;
-                file.write_all(content)?;
-                file.sync_all()
-            });
-        if let Err(error) = written {
-            // The unfinished draft must not keep a full disk full.
-            let _ = fs::remove_file(&draft);
-            return Err(error);
-        }
-        fs::rename(&draft, path)?;
-        File::open(&self.path)?.sync_all()
+        icefield_fs::write_private(&self.path(name), content)
     }
 
     fn overwrite_unsynced(&self, name: &str, content: &[u8]) -> io::Result<()> {

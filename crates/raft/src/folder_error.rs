@@ -76,8 +76,8 @@ pub enum FolderError {
     },
     /// A file in the folder is damaged.
     #[error(
-        "{path} is damaged: {reason}; if the other servers of the group run, move the folder {} away and start again \
-         with an empty one, and it is filled from them", path.parent().unwrap_or(path).display()
+        "{path} is damaged: {reason}; if the other servers run, move the directory {} away, remove this server \
+         (`icefield member remove`) and join it again; otherwise restore a backup", path.parent().unwrap_or(path).display()
     )]
     Damaged {
         /// The file.

@@ -9,7 +9,7 @@ use crate::types::{Entry, TypeConfig};
 
 /// Decodes `data` as each kind of message. Panics if an accepted log entry changes when it is stored and read back.
 pub fn message(data: &[u8]) {
-    let _ = serde_json::from_slice::<VoteRequest<u64>>(data);
+    let _ = serde_json::from_slice::<VoteRequest<TypeConfig>>(data);
     let _ = serde_json::from_slice::<SnapshotHead>(data);
     let _ = snapshot::decode(data);
     let Ok(request) = serde_json::from_slice::<AppendEntriesRequest<TypeConfig>>(data) else { return };

@@ -1,14 +1,13 @@
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{self, Either};
 use icefield_api::{LogIndex, StateVersion};
 use icefield_cluster::state::Proposal;
 use icefield_cluster::{Applied, Command, State};
 use icefield_spec::Nanos;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -17,19 +16,20 @@ use super::disk::Disk;
 use super::folder::{Label, is_used};
 use super::folder_error::FolderError;
 use super::leader::{Leader, watch_leader};
+use super::leader_contact::LeaderContact;
 use super::log::LogStore;
 use super::machine::{self, Machine};
 use super::members::Addresses;
 use super::network::Network;
-use super::pre_vote::{LeaderContact, PreVote};
 use super::propose::{ProposeError, Proposer};
 use super::rpc::{self, Rpc, RpcError};
 use super::snapshot::SnapshotFile;
 use super::space::{self, DiskFull};
 use super::start::{Start, form};
+use super::step_down::{Probes, StepDown, send_probes};
 use super::timings::Timings;
 use super::transport::Transport;
-use super::types::Raft;
+use super::types::{Raft, since_quorum_ack};
 use super::voters;
 use crate::blocking::blocking;
 
@@ -86,13 +86,14 @@ pub struct Group {
     label: Label,
     pub(super) addresses: Arc<Addresses>,
     pub(super) transport: Arc<dyn Transport>,
-    pub(super) contact: Arc<LeaderContact>,
+    contact: Arc<LeaderContact>,
+    pub(super) probes: Arc<Probes>,
     leader: watch::Receiver<Leader>,
     /// The log index of the last membership change.
     members: watch::Receiver<LogIndex>,
     failure: watch::Receiver<Option<String>>,
     full: watch::Receiver<Option<DiskFull>>,
-    /// True while another server should lead because this one's disk is full.
+    /// True while another server should lead.
     pub(super) stepping_down: watch::Receiver<bool>,
     /// True once the other servers have said that this one is no longer a member.
     left: watch::Sender<bool>,
@@ -111,39 +112,25 @@ impl Group {
     /// it once. After a restart, the server continues where it was.
     pub async fn start(config: GroupConfig) -> Result<Self, GroupError> {
         let GroupConfig { name, start, disk, transport, timings } = config;
-        let mut addresses = Addresses::default();
-        if let Start::Form(founders) = &start {
-            if founders.number(&name).is_none() {
-                return Err(GroupError::NotMember { name, members: founders.names() });
-            }
-            // In a new folder, the membership gets the founders' URLs anyway, and is updated when a server moves.
-            if is_used(&*disk) {
-                addresses = founders.addresses();
-            }
-        }
+        let addresses = Arc::new(founder_addresses(&name, &start, &*disk)?);
         let unusable = |reason: String| GroupError::Log { path: disk.path(""), reason };
-        let open = {
-            let disk = Arc::clone(&disk);
-            let name = name.clone();
-            let start = start.clone();
-            move || {
-                let label = Label::open(&*disk, &name, &start)?;
-                Ok::<_, FolderError>((label, Machine::open(SnapshotFile::new(disk))?))
-            }
-        };
-        let (label, machine) = blocking(open).await.map_err(|error| unusable(error.to_string()))??;
+        let (label, machine) = open(Arc::clone(&disk), name.clone(), start.clone()).await?;
         let log = LogStore::open(Arc::clone(&disk)).await?;
         let shared = machine.shared();
 
-        let mut raft_config = timings.raft_config().map_err(GroupError::Timings)?;
+        let raft_config = timings.raft_config().map_err(GroupError::Timings)?;
         let fresh = log.is_fresh().await.map_err(|error| unusable(error.to_string()))?;
-        log.step_down(label.number).await.map_err(|error| unusable(error.to_string()))?;
-        // `PreVote` turns elections on while a majority misses the leader.
-        raft_config.enable_elect = false;
-        let addresses = Arc::new(addresses);
+        let contact = Arc::new(LeaderContact::new(timings));
         let group = label.group.as_str().into();
-        let network =
-            Network::new(Arc::clone(&transport), group, Arc::clone(&addresses), log.flushed(), timings.heartbeat);
+        let (steps_down, stepping_down) = watch::channel(false);
+        let network = Network {
+            transport: Arc::clone(&transport),
+            group,
+            addresses: Arc::clone(&addresses),
+            contact: Arc::clone(&contact),
+            stepping_down: stepping_down.clone(),
+            heartbeat: timings.heartbeat,
+        };
         let raft = Raft::new(label.number, Arc::new(raft_config), network.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| unusable(error.to_string()))?;
 
@@ -154,18 +141,27 @@ impl Group {
         tasks.spawn(confirm);
         let (leader_sender, leader) = watch::channel(Leader::Nobody);
         let (members_sender, members) = watch::channel(LogIndex::default());
-        let contact = Arc::new(LeaderContact::new(timings));
-        let (known, is_silent) = (Arc::clone(&addresses), contact.silence());
-        tasks.spawn(watch_leader(raft.clone(), log.clone(), known, is_silent, leader_sender, members_sender));
+        let watching =
+            watch_leader(raft.clone(), Arc::clone(&addresses), contact.silence(), leader_sender, members_sender);
+        tasks.spawn(watching);
+        tasks.spawn(Arc::clone(&contact).run());
         tasks.spawn(keep_log_small(raft.clone(), shared.bytes(), timings.snapshot_bytes));
         let (failure_sender, failure) = watch::channel(None);
-        tasks.spawn(watch_failure(raft.clone(), log.failure(), failure_sender));
+        tasks.spawn(watch_failure(raft.clone(), failure_sender));
         tasks.spawn(voters::promote(raft.clone(), shared.clone(), timings.heartbeat));
         let (full_sender, full) = watch::channel(None);
-        let (stepping_down_sender, stepping_down) = watch::channel(false);
-        tasks.spawn(space::watch(name.clone(), Arc::clone(&disk), raft.clone(), full_sender, stepping_down_sender));
-        let (own, steps_down) = (Arc::clone(&contact), stepping_down.clone());
-        tasks.spawn(PreVote { raft: raft.clone(), network, contact: own, stepping_down: steps_down, timings }.run());
+        tasks.spawn(space::watch(name.clone(), Arc::clone(&disk), full_sender));
+        let probes = Arc::<Probes>::default();
+        tasks.spawn(send_probes(label.number, network, leader.clone()));
+        let flushed = log.flushed();
+        let step_down = StepDown {
+            raft: raft.clone(),
+            flushed,
+            probes: Arc::clone(&probes),
+            full: full.clone(),
+            stepping_down: steps_down,
+        };
+        tasks.spawn(step_down.run());
         if let (Start::Form(founders), true) = (start, fresh) {
             tasks.spawn(form(raft.clone(), founders, label.number, timings));
         }
@@ -180,6 +176,7 @@ impl Group {
             addresses,
             transport,
             contact,
+            probes,
             leader,
             members,
             failure,
@@ -219,13 +216,13 @@ impl Group {
 
     /// Returns true if this server has applied all membership changes up to log index `change`.
     pub fn has_applied(&self, change: LogIndex) -> bool {
-        self.raft.metrics().borrow().last_applied.is_some_and(|last| last.index >= change.get())
+        self.raft.metrics().borrow_watched().last_applied.is_some_and(|last| last.index >= change.get())
     }
 
     /// Returns this server's term, and the numbers of log entries that it has stored and applied.
     pub fn progress(&self) -> [u64; 3] {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         [metrics.current_term, metrics.last_log_index.unwrap_or(0), metrics.last_applied.map_or(0, |last| last.index)]
     }
 
@@ -241,7 +238,6 @@ impl Group {
 
     /// Returns the state with everything committed before the call. Only the leader can do this.
     pub async fn current_state(&self) -> Result<Arc<State>, ProposeError> {
-        // Confirming the lead sends heartbeats, which would keep the other servers from taking over.
         if *self.stepping_down.borrow() {
             return Err(ProposeError::NotLeader);
         }
@@ -288,7 +284,7 @@ impl Group {
 
     /// Returns the time since a majority last acknowledged this server as their leader, or `None` if it does not lead.
     pub fn since_quorum_ack(&self) -> Option<Duration> {
-        self.raft.metrics().borrow().millis_since_quorum_ack.map(Duration::from_millis)
+        since_quorum_ack(&self.raft)
     }
 
     /// Returns true if a message for this group and server is meant for this server.
@@ -302,19 +298,13 @@ impl Group {
         if !self.is_addressed_here(group, to) {
             return Err(RpcError::Misdirected);
         }
-        if matches!(rpc, Rpc::Append | Rpc::Snapshot)
-            && body.len() > Self::MAX_HEARTBEAT
-            && let Err(full) = self.check_space()
-        {
-            if rpc == Rpc::Append {
-                rpc::answer_as_heartbeat(&self.raft, &self.contact, &body).await?;
-            }
-            return Err(full.into());
+        if matches!(rpc, Rpc::Append | Rpc::Snapshot) && body.len() > Self::MAX_HEARTBEAT {
+            self.check_space()?;
         }
         match rpc {
             Rpc::Alive => return self.answer_alive(&body),
             Rpc::Removed => self.leave(),
-            Rpc::Append | Rpc::Vote | Rpc::Snapshot => {}
+            Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader | Rpc::Snapshot => {}
         }
         rpc::answer(&self.raft, &self.contact, rpc, body).await
     }
@@ -356,17 +346,28 @@ impl Group {
     }
 }
 
-/// Publishes the reason once Raft has stopped by itself or its log has failed.
-async fn watch_failure(raft: Raft, mut log: watch::Receiver<Option<String>>, failure: watch::Sender<Option<String>>) {
-    let mut metrics = raft.metrics();
-    let raft_ends = metrics.wait_for(|metrics| metrics.running_state.is_err());
-    let log_fails = log.wait_for(Option::is_some);
-    let reason = match future::select(pin!(raft_ends), pin!(log_fails)).await {
-        Either::Left((Ok(metrics), _)) => metrics.running_state.as_ref().err().map(ToString::to_string),
-        Either::Right((Ok(reason), _)) => reason.as_ref().map(|reason| format!("the log cannot be written: {reason}")),
-        Either::Left((Err(_), _)) | Either::Right((Err(_), _)) => Some("it is ending".into()),
-    };
-    failure.send_replace(reason);
+/// Returns the URLs of the founders that override those in the membership. Fails if server `name` forms a group without itself.
+fn founder_addresses(name: &str, start: &Start, disk: &dyn Disk) -> Result<Addresses, GroupError> {
+    let Start::Form(founders) = start else { return Ok(Addresses::default()) };
+    if founders.number(name).is_none() {
+        return Err(GroupError::NotMember { name: name.to_owned(), members: founders.names() });
+    }
+    // In a new directory, the membership gets the founders' URLs anyway, and is updated when a server moves.
+    Ok(if is_used(disk) { founders.addresses() } else { Addresses::default() })
+}
+
+/// Reads the label and the snapshot of server `name`.
+async fn open(disk: Arc<dyn Disk>, name: String, start: Start) -> Result<(Label, Machine), GroupError> {
+    let path = disk.path("");
+    let read = move || Ok((Label::open(&*disk, &name, &start)?, Machine::open(SnapshotFile::new(disk))?));
+    blocking(read).await.map_err(|error| GroupError::Log { path, reason: error.to_string() })?
+}
+
+/// Publishes the reason once Raft has stopped by itself, as it does when its log cannot be written.
+async fn watch_failure(raft: Raft, failure: watch::Sender<Option<String>>) {
+    let stopped = raft.metrics().wait_until(|metrics| metrics.running_state.is_err()).await;
+    let error = stopped.ok().and_then(|metrics| metrics.running_state.err());
+    failure.send_replace(Some(error.map_or_else(|| "it is ending".into(), |error| error.to_string())));
 }
 
 /// Makes a snapshot whenever `every` bytes of commands were applied. Raft only counts entries, which does not keep the

@@ -2,9 +2,9 @@ use std::sync::Arc;
 
 use icefield_api::LogIndex;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
-use super::log::LogStore;
 use super::members::{Addresses, Member};
 use super::types::Raft;
 
@@ -23,7 +23,6 @@ pub enum Leader {
 /// the leader while it `is_silent`.
 pub(super) async fn watch_leader(
     raft: Raft,
-    log: LogStore,
     addresses: Arc<Addresses>,
     mut is_silent: watch::Receiver<bool>,
     leader: watch::Sender<Leader>,
@@ -37,10 +36,7 @@ pub(super) async fn watch_leader(
             let change = LogIndex::new(change);
             members.send_if_modified(|known| std::mem::replace(known, change) != change);
             match (metrics.state, metrics.current_leader) {
-                (ServerState::Leader, _) => {
-                    log.leads(metrics.vote, &metrics.membership_config);
-                    Leader::Me(metrics.vote.leader_id().term)
-                }
+                (ServerState::Leader, _) => Leader::Me(metrics.vote.leader_id().term),
                 (_, Some(other)) if other != metrics.id && !is_silent => {
                     let member = metrics.membership_config.membership().get_node(&other);
                     member.map_or(Leader::Nobody, |member| Leader::Other(addresses.of(member)))
@@ -53,12 +49,12 @@ pub(super) async fn watch_leader(
             *before = now;
             changed
         });
-        let changed = tokio::select! {
+        let is_running = tokio::select! {
             biased;
-            changed = metrics.changed() => changed,
-            changed = is_silent.changed() => changed,
+            changed = metrics.changed() => changed.is_ok(),
+            changed = is_silent.changed() => changed.is_ok(),
         };
-        if changed.is_err() {
+        if !is_running {
             leader.send_replace(Leader::Nobody);
             return;
         }

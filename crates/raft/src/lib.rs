@@ -14,10 +14,10 @@
 //!
 //! - `propose` combines commands into log entries. `confirm` checks that this server still leads, once for all reads
 //!   that wait for it.
-//! - `network` sends the messages of Raft to the other servers, and `pending_append` waits for late answers. `rpc` answers
-//!   the messages of the others. Each message names its group and its receiver, and a server refuses messages for another
-//!   server or another group.
-//! - `pre_vote` lets a server stand for election only while a majority misses the leader. `leader` tells who leads.
+//! - `network` sends the messages of Raft to the other servers, and `rpc` handles theirs. Each message names its group and its
+//!   receiver, and a server refuses messages for another server or another group.
+//! - `leader` tells who leads. `leader_contact` keeps a server that was stalled itself from starting an election, and `step_down`
+//!   makes a leader with a gray failure give way.
 //! - `membership` adds and removes servers, and `voters` gives a new server its vote once it has caught up. The number
 //!   of a server is never given to another one.
 //!
@@ -28,6 +28,8 @@ mod backup;
 mod blocking;
 mod confirm;
 mod disk;
+#[cfg(test)]
+mod election_tests;
 mod folder;
 mod folder_error;
 mod format;
@@ -35,14 +37,13 @@ mod format;
 pub mod fuzz;
 mod group;
 mod leader;
+mod leader_contact;
 mod log;
 mod machine;
 mod members;
 mod membership;
 mod network;
 mod peer_client;
-mod pending_append;
-mod pre_vote;
 mod presence;
 mod propose;
 mod rpc;
@@ -50,6 +51,7 @@ mod runtime;
 mod snapshot;
 mod space;
 mod start;
+mod step_down;
 #[cfg(test)]
 mod suite;
 mod timings;

@@ -3,15 +3,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt as _};
 use icefield_api::StateVersion;
 use icefield_cluster::{Applied, State};
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError as IoError};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{RwLock, watch};
 
 use super::folder_error::FolderError;
 use super::snapshot::{self, Position, SnapshotFile};
-use super::types::{Entry, LogId, Membership, SnapshotMeta, StorageError, TypeConfig};
+use super::types::{Entry, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
 use crate::blocking::blocking;
 
 /// The state as readers see it.
@@ -95,18 +96,18 @@ impl Machine {
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
+    type SnapshotData = Bytes;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         Ok((self.position.applied, self.position.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<Applied>>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let (entries, responders): (Vec<Entry>, Vec<_>) = entries.try_collect().await?;
         let size: usize = entries.iter().map(size).sum();
         let position = self.position.clone();
         let is_slow = size > Self::LARGE || self.shared.get().await.nodes.len() > Self::MANY_NODES;
@@ -114,51 +115,50 @@ impl RaftStateMachine<TypeConfig> for Machine {
             // Readers go on with the state as it was. Raft's own messages are among them, so they must not wait.
             let mut state = self.shared.get().await;
             let applied = blocking(move || (apply(&mut state, position, entries), state)).await;
-            let (outcome, state) = applied.map_err(|error| IoError::write_state_machine(&error))?;
-            let outcome = outcome.map_err(|error| *error)?;
+            let (outcome, state) = applied?;
+            let outcome = outcome?;
             let before = std::mem::replace(&mut *self.shared.state.write().await, state);
             // Freeing it takes a while, too.
             drop(blocking(move || drop(before)).await);
             outcome
         } else {
-            apply(&mut *self.shared.state.write().await, position, entries).map_err(|error| *error)?
+            apply(&mut *self.shared.state.write().await, position, entries)?
         };
         self.position = position;
         self.shared.publish(version);
         self.shared.bytes.send_modify(|bytes| *bytes += size as u64);
-        Ok(applied)
+        // Last, so that whoever gets a response can read its effect.
+        for (responder, applied) in responders.into_iter().zip(applied) {
+            if let Some(responder) = responder {
+                responder.send(applied);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder { position: self.position.clone(), state: self.shared.get().await, file: self.file.clone() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Bytes>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, bytes: Box<Bytes>) -> Result<(), StorageError> {
-        let failed = |reason: String| IoError::write_snapshot(None, AnyError::error(reason));
-        let sent = Bytes::clone(&bytes);
-        let decoded = blocking(move || snapshot::decode(&sent)).await.unwrap_or_else(|error| Err(error.to_string()));
-        let (position, state) = decoded.map_err(failed)?;
-        state.check_supported().map_err(|error| failed(error.to_string()))?;
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, bytes: Bytes) -> io::Result<()> {
+        let sent = bytes.clone();
+        let (position, state) = blocking(move || snapshot::decode(&sent)).await?.map_err(io::Error::other)?;
+        state.check_supported().map_err(io::Error::other)?;
         let written = self.file.write_when_space(&position, &bytes).await;
-        written.map_err(|error| failed(format!("{} cannot be written: {error}", self.file.path().display())))?;
+        written.map_err(|error| io::Error::other(format!("cannot write {}: {error}", self.file.path().display())))?;
         self.replace(position, state).await;
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let file = self.file.clone();
-        let read = move || -> Result<_, String> {
-            let Some(bytes) = file.read().map_err(|error| error.to_string())? else { return Ok(None) };
-            let position =
-                snapshot::decode_position(&bytes).map_err(|why| format!("{}: {why}", file.path().display()))?;
-            Ok(Some(Snapshot { meta: meta(&position), snapshot: Box::new(bytes) }))
+        let read = move || {
+            let Some(bytes) = file.read()? else { return Ok(None) };
+            let damaged = |reason| io::Error::other(format!("{}: {reason}", file.path().display()));
+            let position = snapshot::decode_position(&bytes).map_err(damaged)?;
+            Ok(Some(Snapshot { meta: meta(&position), snapshot: bytes }))
         };
-        let read = blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
-        read.map_err(|reason| IoError::read_snapshot(None, AnyError::error(reason)).into())
+        blocking(read).await?
     }
 }
 
@@ -171,24 +171,19 @@ pub(super) struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
-        let failed = |error: io::Error| IoError::write_snapshot(None, &error);
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let position = self.position.clone();
         let state = Arc::clone(&self.state);
-        let encoded = blocking(move || snapshot::encode(&position, &state)).await;
-        let bytes = encoded.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)?;
-        self.file.write_when_space(&self.position, &bytes).await.map_err(failed)?;
-        Ok(Snapshot { meta: meta(&self.position), snapshot: Box::new(bytes) })
+        let bytes = blocking(move || snapshot::encode(&position, &state)).await??;
+        self.file.write_when_space(&self.position, &bytes).await?;
+        Ok(Snapshot { meta: meta(&self.position), snapshot: bytes })
     }
 }
 
-/// Returns the data that Raft must know about a snapshot. Snapshots up to the same entry have the same ID.
 fn meta(position: &Position) -> SnapshotMeta {
-    let snapshot_id = match &position.applied {
-        Some(applied) => format!("{applied}"),
-        None => "empty".into(),
-    };
-    SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone(), snapshot_id }
+    SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone() }
 }
 
 fn size(entry: &Entry) -> usize {
@@ -208,7 +203,7 @@ struct Outcome {
     applied: Vec<Vec<Applied>>,
 }
 
-fn apply(state: &mut Arc<State>, mut position: Position, entries: Vec<Entry>) -> Result<Outcome, Box<StorageError>> {
+fn apply(state: &mut Arc<State>, mut position: Position, entries: Vec<Entry>) -> io::Result<Outcome> {
     let mut results = Vec::with_capacity(entries.len());
     for entry in entries {
         let applied = match entry.payload {
@@ -220,15 +215,14 @@ fn apply(state: &mut Arc<State>, mut position: Position, entries: Vec<Entry>) ->
             EntryPayload::Normal(batch) => {
                 // A command that this version does not know must stop the server. If the server skipped it, its state
                 // would differ from that of the other servers.
-                let unknown = |error| Box::new(IoError::apply(entry.log_id, &error).into());
-                let commands = batch.commands().map_err(unknown)?;
+                let commands = batch.commands()?;
                 let state = Arc::make_mut(state);
                 let number = |command| {
                     position.commands += 1;
                     state.apply(StateVersion::new(position.commands), command)
                 };
                 let applied = commands.into_iter().map(number).collect();
-                state.check_supported().map_err(|error| Box::new(IoError::apply(entry.log_id, &error).into()))?;
+                state.check_supported().map_err(io::Error::other)?;
                 applied
             }
         };

@@ -4,7 +4,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use icefield_api::ServerPresence;
 use openraft::ChangeMembers;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 
 use super::group::Group;
 use super::members::Member;
@@ -77,11 +78,17 @@ impl Group {
         seats
     }
 
+    /// Returns true if this server is a member, as far as it knows. A server that joins reads the log from its beginning, where a
+    /// removed one may have its name, so only its number counts.
+    pub fn has_seat(&self) -> bool {
+        self.recorded_seats().iter().any(|seat| seat.number == self.number())
+    }
+
     /// Returns the servers with the URLs in the group's membership, ignoring the URLs that this server was started
     /// with.
     fn recorded_seats(&self) -> Vec<Seat> {
         let metrics = self.raft.metrics();
-        let membership = Arc::clone(&metrics.borrow().membership_config);
+        let membership = Arc::clone(&metrics.borrow_watched().membership_config);
         // During a change, both the old and the new voters must agree. Only a server that is in both sets counts as a
         // voter.
         let configs = membership.membership().get_joint_config();
@@ -99,20 +106,19 @@ impl Group {
     /// server is not a member yet.
     pub fn recorded_address(&self) -> Option<(String, bool)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let change = &metrics.membership_config;
         let own = change.membership().get_node(&self.number())?;
         Some((own.api.clone(), metrics.last_applied >= *change.log_id()))
     }
 
-    /// Adds a server under `number`, which no other server has ever had, and returns the number that the server has. It
-    /// gets its vote once it has caught up. Only the leader can add a server.
-    pub async fn add(&self, number: u64, member: Member) -> Result<u64, MembershipError> {
+    /// Fails as [`Self::add`] would, and changes nothing. Returns the server's number if it was added already.
+    pub fn check_addition(&self, member: &Member) -> Result<Option<u64>, MembershipError> {
         let seats = self.seats();
         if let Some(seat) = seats.iter().find(|seat| seat.member.name == member.name) {
             // A server that was added but stopped before it could store its number asks again.
-            if !seat.votes && seat.member == member {
-                return Ok(seat.number);
+            if !seat.votes && seat.member == *member {
+                return Ok(Some(seat.number));
             }
             return Err(MembershipError::NameTaken(seat.member.name.clone(), seat.member.api.clone()));
         }
@@ -121,8 +127,22 @@ impl Group {
         } else if seats.len() >= MAX_SERVERS {
             return Err(MembershipError::TooMany(seats.len()));
         }
+        Ok(None)
+    }
+
+    /// Adds a server under `number`, which no other server has ever had, and returns the number that the server has. It
+    /// gets its vote once it has caught up. Only the leader can add a server.
+    pub async fn add(&self, number: u64, member: Member) -> Result<u64, MembershipError> {
+        if let Some(number) = self.check_addition(&member)? {
+            return Ok(number);
+        }
         self.change(ChangeMembers::AddNodes([(number, member)].into())).await?;
         Ok(number)
+    }
+
+    /// Fails unless the group has a server of this name.
+    pub fn check_member(&self, name: &str) -> Result<(), MembershipError> {
+        find(&self.seats(), name).map(drop)
     }
 
     /// Records that a server is reached at another URL than before.
@@ -136,22 +156,33 @@ impl Group {
         self.change(ChangeMembers::SetNodes([(seat.number, member)].into())).await
     }
 
-    /// Removes a server. Unless `force` is true, this fails if too few of the remaining servers answer to form a
-    /// majority.
-    pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
+    /// Fails as [`Self::remove`] would, and changes nothing. Returns the server's seat.
+    pub async fn check_removal(&self, name: &str, force: bool) -> Result<Seat, MembershipError> {
         let seats = self.seats();
         let seat = find(&seats, name)?;
         if !seat.votes {
-            return self.change(ChangeMembers::RemoveNodes([seat.number].into())).await;
+            return Ok(seat.clone());
         }
         let left: Vec<&Seat> = seats.iter().filter(|other| other.votes && other.number != seat.number).collect();
         if left.is_empty() {
             return Err(MembershipError::Last(name.into()));
         }
-        let needed = left.len() / 2 + 1;
-        let alive = self.alive(&left).await;
-        if alive.len() < needed && !force {
-            return Err(MembershipError::NoQuorum { alive, needed });
+        if !force {
+            let needed = left.len() / 2 + 1;
+            let alive = self.alive(&left).await;
+            if alive.len() < needed {
+                return Err(MembershipError::NoQuorum { alive, needed });
+            }
+        }
+        Ok(seat.clone())
+    }
+
+    /// Removes a server. Unless `force` is true, this fails if too few of the remaining servers answer to form a
+    /// majority.
+    pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
+        let seat = self.check_removal(name, force).await?;
+        if !seat.votes {
+            return self.change(ChangeMembers::RemoveNodes([seat.number].into())).await;
         }
         self.change(ChangeMembers::RemoveVoters([seat.number].into())).await?;
         if seat.number != self.number() {
@@ -206,7 +237,7 @@ impl Group {
         changed.map_err(silent)?.map(drop).map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MembershipError::NotLeader,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                openraft::error::ChangeMembershipError::InProgress(_),
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
             )) => MembershipError::UnderWay,
             other => MembershipError::Failed(other.to_string()),
         })
@@ -219,4 +250,48 @@ fn find<'a>(seats: &'a [Seat], name: &str) -> Result<&'a Seat, MembershipError> 
         MembershipError::Unknown { name: name.into(), servers }
     };
     seats.iter().find(|seat| seat.member.name == name).ok_or_else(unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use futures_util::future::{self, BoxFuture};
+    use openraft::raft::AppendEntriesRequest;
+    use openraft::{EntryPayload, Membership};
+
+    use super::*;
+    use crate::types::{Entry, Vote, log_id};
+    use crate::{FolderDisk, GroupConfig, Start, Timings, Transport, TransportError};
+
+    #[derive(Debug)]
+    struct Unplugged;
+
+    impl Transport for Unplugged {
+        fn ask(&self, _: Message, _: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+            Box::pin(future::pending())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_joining_server_does_not_take_the_seat_of_a_namesake_for_its_own() {
+        let home = tempfile::tempdir().unwrap();
+        let config = GroupConfig {
+            name: "a".into(),
+            start: Start::Join { number: 4, group: "g".into() },
+            disk: Arc::new(FolderDisk::open(home.path().join("a")).unwrap()),
+            transport: Arc::new(Unplugged),
+            timings: Timings::default(),
+        };
+        let group = Group::start(config).await.unwrap();
+        let founder = Membership::new(vec![[1].into()], BTreeMap::from([(1, Member::new("a", "a"))])).unwrap();
+        let entries = vec![Entry { log_id: log_id(0, 0, 0), payload: EntryPayload::Membership(founder) }];
+        let first =
+            AppendEntriesRequest { vote: Vote::new_committed(2, 2), prev_log_id: None, entries, leader_commit: None };
+        group.raft.append_entries(first).await.unwrap().unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(group.seats().len(), 1);
+        assert!(!group.has_seat());
+    }
 }

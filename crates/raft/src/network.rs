@@ -2,44 +2,54 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::{self, Either};
-use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{AnyError, OptionalSend, Snapshot};
+use futures_util::stream::FuturesUnordered;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, OptionalSend};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::sleep;
 
-use super::log::Flushed;
+use super::leader_contact::LeaderContact;
 use super::members::{Addresses, Member};
 use super::peer_client::{PeerClient, encode};
-use super::pending_append::PendingAppend;
 use super::rpc::{Rpc, SnapshotHead};
 use super::transport::Transport;
-use super::types::{TypeConfig, Vote};
+use super::types::{Snapshot, TypeConfig, Vote};
 
-type RpcFailure = RPCError<u64, Member, RaftError<u64>>;
+type RpcFailure = RPCError<TypeConfig>;
+
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a message with entries, before the time for its transfer is added.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The slowest transfer that the timeout allows for, in bytes per second.
+const MIN_RATE: usize = 4 << 20;
+/// The size in bytes from which a message is too large to be hedged.
+const MAX_HEDGED: usize = 64 << 10;
+/// The timeout of a hedged message, in heartbeat intervals.
+const HEDGED_INTERVALS: u32 = 8;
 
 /// The network of the group: it creates a [`Peer`] for each of the other servers.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
-    transport: Arc<dyn Transport>,
-    group: Arc<str>,
-    addresses: Arc<Addresses>,
-    flushed: Arc<Flushed>,
-    heartbeat: Duration,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) group: Arc<str>,
+    pub(super) addresses: Arc<Addresses>,
+    pub(super) contact: Arc<LeaderContact>,
+    /// True while this server sends no entries or heartbeats, so that the others replace it.
+    pub(super) stepping_down: watch::Receiver<bool>,
+    pub(super) heartbeat: Duration,
 }
 
 impl Network {
-    /// Creates the network. `flushed` tells how much of this server's own log is on its disk.
-    pub(super) fn new(
-        transport: Arc<dyn Transport>,
-        group: Arc<str>,
-        addresses: Arc<Addresses>,
-        flushed: Arc<Flushed>,
-        heartbeat: Duration,
-    ) -> Self {
-        Self { transport, group, addresses, flushed, heartbeat }
-    }
-
     /// Returns a client for another server.
     pub(super) fn client(&self, member: &Member) -> PeerClient {
         PeerClient::new(Arc::clone(&self.transport), Arc::clone(&self.group), self.addresses.of(member))
@@ -50,105 +60,120 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, _: u64, member: &Member) -> Peer {
-        Peer {
-            client: self.client(member),
-            flushed: Arc::clone(&self.flushed),
-            heartbeat: self.heartbeat,
-            pending: None,
-        }
+        Peer { client: self.client(member), network: self.clone() }
     }
 }
 
-/// The way in which Raft reaches one other server.
+/// Raft's connection to one other server.
 #[derive(Debug)]
 pub(super) struct Peer {
     client: PeerClient,
-    /// Tells how much of this server's own log is on its disk.
-    flushed: Arc<Flushed>,
-    heartbeat: Duration,
-    /// The message that is still on its way.
-    pending: Option<PendingAppend>,
+    network: Network,
 }
 
 impl Peer {
-    /// The timeout for sending a snapshot.
-    const SNAPSHOT: Duration = Duration::from_secs(60);
-}
+    async fn call<T: DeserializeOwned>(
+        &self,
+        rpc: Rpc,
+        request: &(impl Serialize + Sync),
+        option: RPCOption,
+    ) -> Result<T, RpcFailure> {
+        let body = encode(request).map_err(unreachable)?;
+        self.client.send(rpc, vec![body], option.hard_ttl()).await.map_err(unreachable)
+    }
 
-/// The first pauses between attempts to reach a server, in milliseconds.
-const PAUSES: [u64; 4] = [25, 50, 100, 200];
-
-impl Peer {
-    async fn append(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<u64>, RpcFailure> {
-        if let Some(pending) = &mut self.pending {
-            // Raft has given up on this message, and `request` is its repetition.
-            let answer = pending.finish().await.ok().and_then(|response| pending.answer_to(&request, response));
-            self.pending = None;
-            if let Some(response) = answer {
-                return Ok(response);
+    /// Repeats a message once per heartbeat interval, and returns the first response. Raft sends no heartbeat while one is under way,
+    /// so one lost message or one slow response would otherwise cost a leader its followers.
+    async fn send_hedged(&self, body: Bytes) -> Result<StreamAppendResult<TypeConfig>, AnyError> {
+        let interval = self.network.heartbeat;
+        let mut sent = FuturesUnordered::new();
+        loop {
+            sent.push(self.client.send(Rpc::Append, vec![body.clone()], interval * HEDGED_INTERVALS));
+            tokio::select! {
+                biased;
+                Some(response) = sent.next() => return response,
+                () = sleep(interval) => {}
             }
         }
-        let pending = PendingAppend::send(self.client.clone(), request, Arc::clone(&self.flushed), self.heartbeat);
-        let outcome = self.pending.insert(pending.map_err(unreachable)?).finish().await;
-        self.pending = None;
-        outcome.map_err(unreachable)
+    }
+
+    fn check_not_stepping_down(&self) -> Result<(), RpcFailure> {
+        if *self.network.stepping_down.borrow() {
+            return Err(unreachable(AnyError::error("this server is stepping down")));
+        }
+        Ok(())
     }
 }
 
-impl RaftNetwork<TypeConfig> for Peer {
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = Bytes;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcFailure> {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let answer = self.append(request).await?;
-        if matches!(answer, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_))
-            && let Some(last) = last
-        {
-            // Raft now counts two servers that have the entry: the other one and this one. So this server's disk must
-            // have it too, see `EarlyReplication`.
-            self.flushed.reach(last.index).await;
-        }
-        Ok(answer)
+    ) -> Result<AppendResult<TypeConfig>, RpcFailure> {
+        self.check_not_stepping_down()?;
+        let body = encode(&request).map_err(unreachable)?;
+        let response = if body.len() < MAX_HEDGED {
+            self.send_hedged(body).await
+        } else {
+            let timeout = APPEND_TIMEOUT + Duration::from_secs((body.len() / MIN_RATE) as u64);
+            self.client.send(Rpc::Append, vec![body], timeout).await
+        };
+        Ok(response.map_err(unreachable)?.map_err(Into::into))
     }
 
-    async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RpcFailure> {
-        self.client
-            .send(Rpc::Vote, vec![encode(&request).map_err(unreachable)?], option.hard_ttl())
-            .await
-            .map_err(unreachable)
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
+        self.call(Rpc::Vote, &request, option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
+        // Raft repeats the round after an election timeout.
+        self.check_not_stepping_down()?;
+        if !self.network.contact.is_missing() {
+            return Err(unreachable(AnyError::error("this server was too busy to hear its leader")));
+        }
+        self.call(Rpc::PreVote, &request, option).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcFailure> {
+        self.call(Rpc::TransferLeader, &request, option).await
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<TypeConfig>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let failed = |error: AnyError| StreamingError::Unreachable(Unreachable::from(error));
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let failed = |error: AnyError| StreamingError::Unreachable(Unreachable::new(&error));
         let head = serde_json::to_vec(&SnapshotHead { vote, meta: snapshot.meta });
         let mut head = head.map_err(|error| failed(AnyError::new(&error)))?;
         head.push(b'\n');
-        let body = vec![head.into(), *snapshot.snapshot];
-        let send = std::pin::pin!(self.client.send(Rpc::Snapshot, body, Self::SNAPSHOT));
+        let body = vec![head.into(), snapshot.snapshot];
+        let send = std::pin::pin!(self.client.send(Rpc::Snapshot, body, SNAPSHOT_TIMEOUT));
         match future::select(send, std::pin::pin!(cancel)).await {
-            Either::Left((answer, _)) => answer.map_err(failed),
+            Either::Left((response, _)) => response.map_err(failed),
             Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
         }
     }
-
-    fn backoff(&self) -> Backoff {
-        let pauses = PAUSES.into_iter().chain(std::iter::repeat(400));
-        Backoff::new(pauses.map(Duration::from_millis))
-    }
 }
 
-/// Reports any error as an unreachable server, so that Raft tries again after a pause.
+/// Reports any error as an unreachable server, so that Raft retries after a backoff.
 fn unreachable(error: AnyError) -> RpcFailure {
-    RPCError::Unreachable(Unreachable::from(error))
+    RPCError::Unreachable(Unreachable::new(&error))
 }

@@ -15,12 +15,7 @@ impl Group {
 
     /// Answers another server that asks for this one's condition.
     pub(super) fn answer_alive(&self, question: &Bytes) -> Result<Vec<u8>, RpcError> {
-        let answer = match &**question {
-            super::pre_vote::QUESTION => {
-                serde_json::to_vec(&(self.contact.has_leader(&self.raft) && !*self.stepping_down.borrow()))
-            }
-            _ => serde_json::to_vec(&self.presence()),
-        };
-        answer.map_err(|error| RpcError::Stopped(error.to_string()))
+        self.probes.receive(question);
+        serde_json::to_vec(&self.presence()).map_err(|error| RpcError::Stopped(error.to_string()))
     }
 }

@@ -5,7 +5,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use icefield_cluster::Applied;
 use icefield_cluster::state::Proposal;
-use openraft::error::ClientWriteError;
+use openraft::errors::{ClientWriteError, ForwardReason};
+use openraft::impls::ProgressResponder;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -23,7 +24,7 @@ pub enum ProposeError {
     /// The leader changed, or most servers do not answer. The command may or may not have been applied.
     #[error("the servers could not agree in time; it may be done or not")]
     Unknown,
-    /// Most servers do not answer, so this server does not know whether it still leads.
+    /// Most servers do not answer, so this server does not know whether it still leads. The command was not applied.
     #[error("most servers do not answer")]
     Unconfirmed,
     /// This server's disk is nearly full. The command was not applied.
@@ -159,11 +160,27 @@ async fn submit(raft: Raft, proposals: Vec<PendingProposal>) {
 }
 
 async fn write(raft: &Raft, batch: Batch) -> Result<Vec<Applied>, ProposeError> {
-    let answer = raft.client_write_ff(batch).await.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
-    match answer.await {
-        Ok(Ok(response)) => Ok(response.data),
-        Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
-        Ok(Err(error)) => Err(ProposeError::Stopped(error.to_string())),
-        Err(_) => Err(ProposeError::Unknown),
+    /// The time for which a leader waits for a quorum to acknowledge it again.
+    const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
+    const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+    let deadline = Instant::now() + QUORUM_TIMEOUT;
+    loop {
+        let (responder, response) = ProgressResponder::complete_only();
+        let sent = raft.client_write_ff(batch.clone(), Some(responder)).await;
+        sent.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
+        match response.await {
+            Ok(Ok(response)) => return Ok(response.data),
+            // The entry is not in the log. The followers may only be slow, or the election just over.
+            Ok(Err(ClientWriteError::ForwardToLeader(to))) if to.reason == ForwardReason::LeaseExpired => {
+                if Instant::now() >= deadline {
+                    return Err(ProposeError::Unconfirmed);
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            Ok(Err(ClientWriteError::ForwardToLeader(_))) => return Err(ProposeError::NotLeader),
+            // Another server may still have the entry, and commit it.
+            Ok(Err(ClientWriteError::LogEntryDiscarded(_))) | Err(_) => return Err(ProposeError::Unknown),
+            Ok(Err(error)) => return Err(ProposeError::Stopped(error.to_string())),
+        }
     }
 }

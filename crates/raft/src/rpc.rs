@@ -1,22 +1,25 @@
 use bytes::Bytes;
-use openraft::Snapshot;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use serde::{Deserialize, Serialize};
 
-use super::pre_vote::LeaderContact;
+use super::leader_contact::LeaderContact;
 use super::space::DiskFull;
-use super::types::{Raft, SnapshotMeta, TypeConfig, Vote};
+use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// A kind of message from one server to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rpc {
     /// Appends entries to the receiver's log. Without entries, it is the leader's heartbeat.
     Append,
+    /// Asks if the receiver would vote for the sender, before the sender raises its term.
+    PreVote,
     /// Asks for the receiver's vote in an election.
     Vote,
+    /// Names the successor of a leader that was removed from the group.
+    TransferLeader,
     /// Replaces the receiver's state with a snapshot.
     Snapshot,
-    /// Asks for the receiver's condition, or before an election if it has a leader.
+    /// Asks for the receiver's condition.
     Alive,
     /// Tells the receiver that it is no longer a member of the group.
     Removed,
@@ -24,13 +27,16 @@ pub enum Rpc {
 
 impl Rpc {
     /// All kinds of messages.
-    pub const ALL: [Self; 5] = [Self::Append, Self::Vote, Self::Snapshot, Self::Alive, Self::Removed];
+    pub const ALL: [Self; 7] =
+        [Self::Append, Self::PreVote, Self::Vote, Self::TransferLeader, Self::Snapshot, Self::Alive, Self::Removed];
 
     /// Returns the HTTP path that the message is sent to.
     pub const fn path(self) -> &'static str {
         match self {
             Self::Append => "/raft/append",
+            Self::PreVote => "/raft/pre-vote",
             Self::Vote => "/raft/vote",
+            Self::TransferLeader => "/raft/transfer-leader",
             Self::Snapshot => "/raft/snapshot",
             Self::Alive => "/raft/alive",
             Self::Removed => "/raft/leave",
@@ -73,30 +79,22 @@ pub(super) async fn answer(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body:
         Rpc::Append => {
             let request: AppendEntriesRequest<TypeConfig> = read(&body)?;
             contact.note(raft, &request.vote);
-            write(raft.append_entries(request).await)
+            let result = raft.append_entries(request).await;
+            write(result.map(|result| -> StreamAppendResult<TypeConfig> { result.map_err(Into::into) }))
         }
-        Rpc::Vote => {
-            let request: VoteRequest<u64> = read(&body)?;
-            write(raft.vote(request).await)
-        }
+        Rpc::PreVote => write(raft.pre_vote(read(&body)?).await),
+        Rpc::Vote => write(raft.vote(read(&body)?).await),
+        Rpc::TransferLeader => write(raft.handle_transfer_leader(read(&body)?).await),
         Rpc::Snapshot => {
             let line = body.iter().position(|byte| *byte == b'\n');
             let line = line.ok_or_else(|| RpcError::Malformed("it has no first line".into()))?;
             let SnapshotHead { vote, meta } = read(&body[..line])?;
             contact.note(raft, &vote);
-            let snapshot = Snapshot { meta, snapshot: Box::new(body.slice(line + 1..)) };
+            let snapshot = Snapshot { meta, snapshot: body.slice(line + 1..) };
             write(raft.install_full_snapshot(vote, snapshot).await)
         }
         Rpc::Alive | Rpc::Removed => write(Ok::<_, RpcError>(())),
     }
-}
-
-/// Treats a message whose entries do not fit on the disk as a mere heartbeat. Without heartbeats, this server would
-/// soon start an election.
-pub(super) async fn answer_as_heartbeat(raft: &Raft, contact: &LeaderContact, body: &[u8]) -> Result<(), RpcError> {
-    let request: AppendEntriesRequest<TypeConfig> = read(body)?;
-    contact.note(raft, &request.vote);
-    write(raft.append_entries(AppendEntriesRequest { entries: Vec::new(), ..request }).await).map(drop)
 }
 
 fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, RpcError> {
@@ -116,16 +114,17 @@ mod tests {
     use icefield_cluster::Command;
     use icefield_cluster::state::Proposal;
     use icefield_spec::{Name, Timestamp};
-    use openraft::{EntryPayload, LeaderId, LogId};
+    use openraft::EntryPayload;
+    use openraft::raft::VoteRequest;
     use proptest::prelude::*;
     use proptest::sample::Index;
 
     use super::*;
-    use crate::types::{Batch, Entry};
+    use crate::types::{Batch, Entry, log_id};
 
     /// The first line of a snapshot message, a vote request and a message with an entry, as servers send them.
     static MESSAGES: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
-        let last = || LogId::new(LeaderId::new(3, 1), 7);
+        let last = || log_id(3, 1, 7);
         let vote = || Vote::new_committed(3, 1);
         let command =
             Command::Node { at: Timestamp::from_millis(1), node: Name::new("n1").unwrap(), action: NodeAction::Drain };
@@ -139,7 +138,7 @@ mod tests {
         };
         [
             serde_json::to_vec(&SnapshotHead { vote: vote(), meta: SnapshotMeta::default() }).unwrap(),
-            serde_json::to_vec(&VoteRequest::new(vote(), Some(last()))).unwrap(),
+            serde_json::to_vec(&VoteRequest::<TypeConfig>::new(vote(), Some(last()))).unwrap(),
             serde_json::to_vec(&append).unwrap(),
         ]
     });
@@ -148,7 +147,7 @@ mod tests {
     fn is_read(which: usize, body: &[u8]) -> bool {
         match which {
             0 => read::<SnapshotHead>(body).is_ok(),
-            1 => read::<VoteRequest<u64>>(body).is_ok(),
+            1 => read::<VoteRequest<TypeConfig>>(body).is_ok(),
             _ => read::<AppendEntriesRequest<TypeConfig>>(body).is_ok_and(|request| {
                 request.entries.iter().all(|entry| match &entry.payload {
                     EntryPayload::Normal(batch) => batch.commands().is_ok(),

@@ -1,7 +1,8 @@
 //! Tests of the storage, among them those that the Raft library provides.
 
 use openraft::storage::RaftLogStorage;
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{RaftLogReader as _, StorageError};
 use std::sync::Arc;
 
 use tempfile::TempDir;
@@ -10,12 +11,12 @@ use super::disk::{Disk, FolderDisk};
 use super::log::LogStore;
 use super::machine::Machine;
 use super::snapshot::SnapshotFile;
-use super::types::{StorageError, TypeConfig, Vote};
+use super::types::{TypeConfig, Vote};
 
 struct InTemporaryFolder;
 
 impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for InTemporaryFolder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
         let home = tempfile::tempdir().unwrap();
         let log = LogStore::open(disk(&home)).await.unwrap();
         let machine = Machine::open(SnapshotFile::new(disk(&home))).unwrap();
@@ -27,24 +28,9 @@ fn disk(home: &TempDir) -> Arc<dyn Disk> {
     Arc::new(FolderDisk::open(home.path().to_owned()).unwrap())
 }
 
-#[test]
-fn the_storage_is_what_raft_expects() {
-    Suite::test_all(InTemporaryFolder).unwrap();
-}
-
-#[tokio::test]
-async fn a_restart_ends_the_lead_and_keeps_the_vote() {
-    let home = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(disk(&home)).await.unwrap();
-    for (vote, after) in [
-        (Vote::new_committed(3, 2), Vote::new(3, 2)),
-        (Vote::new(4, 2), Vote::new(4, 2)),
-        (Vote::new_committed(5, 1), Vote::new_committed(5, 1)),
-    ] {
-        log.save_vote(&vote).await.unwrap();
-        log.step_down(2).await.unwrap();
-        assert_eq!(log.read_vote().await.unwrap(), Some(after), "after {vote}");
-    }
+#[tokio::test(flavor = "multi_thread")]
+async fn the_storage_is_what_raft_expects() {
+    Suite::test_all(InTemporaryFolder).await.unwrap();
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ pub struct Timings {
     /// leader.
     pub lease: Duration,
     /// The shortest time between the end of the lease and the moment when a follower stands for election. Each follower
-    /// draws its own time when it starts, between this and `lease`.
+    /// draws a time for each campaign, between this and `lease`.
     pub election: Duration,
     /// The number of log entries after a snapshot at which the next one is made.
     pub snapshot_every: u64,
@@ -24,7 +24,7 @@ pub struct Timings {
 
 impl Default for Timings {
     /// Returns timings with which a killed leader is replaced within 450 to 750 milliseconds, and a leader that stalls
-    /// for 400 milliseconds keeps leading.
+    /// for 400 milliseconds keeps leading. Followers on busy machines wait up to three seconds longer.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(75),
@@ -39,7 +39,7 @@ impl Default for Timings {
 }
 
 impl Timings {
-    /// Returns the default timings, stretched to another interval between heartbeats. A server must answer within that interval.
+    /// Returns the default timings, stretched to another interval between heartbeats.
     pub fn with_heartbeat(heartbeat: Duration) -> Self {
         let usual = Self::default();
         let (lease, election) = (heartbeat * 4, heartbeat * 2);
@@ -58,6 +58,11 @@ impl Timings {
             max_payload_entries: 1_000,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every.max(1)),
             max_in_snapshot_log_to_keep: self.keep_entries,
+            backoff: Some("25ms 50ms 100ms ...400ms".into()),
+            enable_pre_vote: Some(true),
+            // A restarted leader would raise the term, and unseat its successor.
+            enable_leader_restore: Some(false),
+            allow_log_reversion: Some(true),
             ..openraft::Config::default()
         }
         .validate()

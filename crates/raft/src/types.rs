@@ -1,11 +1,17 @@
+use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_cluster::Applied;
 use icefield_cluster::state::Proposal;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::vote::RaftLeaderId as _;
+use openraft::{Instant as _, alias};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::machine::Machine;
 use super::members::Member;
 use super::runtime::Runtime;
 
@@ -16,19 +22,32 @@ openraft::declare_raft_types!(
         R = Vec<Applied>,
         NodeId = u64,
         Node = Member,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Bytes,
         AsyncRuntime = Runtime,
 );
 
-pub(super) type Entry = openraft::Entry<TypeConfig>;
-pub(super) type LogId = openraft::LogId<u64>;
-pub(super) type Membership = openraft::StoredMembership<u64, Member>;
-pub(super) type Raft = openraft::Raft<TypeConfig>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, Member>;
-pub(super) type StorageError = openraft::StorageError<u64>;
-pub(super) type StorageIOError = openraft::StorageIOError<u64>;
-pub(super) type Vote = openraft::Vote<u64>;
+pub(super) type Entry = alias::EntryOf<TypeConfig>;
+pub(super) type LogId = alias::LogIdOf<TypeConfig>;
+pub(super) type Membership = alias::StoredMembershipOf<TypeConfig>;
+pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
+pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, Bytes>;
+pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+pub(super) type Vote = alias::VoteOf<TypeConfig>;
+
+/// Returns the ID of the entry that server `leader` wrote at `index` in `term`.
+pub(super) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
+    LogId::new(alias::LeaderIdOf::<TypeConfig>::new(term, leader).to_committed(), index)
+}
+
+/// Returns the time since a quorum last acknowledged this server as its leader; `None` if it does not lead, or none has yet.
+pub(super) fn since_quorum_ack(raft: &Raft) -> Option<Duration> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    // The only voter is its own quorum, but openraft records an acknowledgement only when a follower responds.
+    if metrics.state.is_leader() && metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
+        return Some(Duration::ZERO);
+    }
+    metrics.last_quorum_acked.map(|acked| acked.elapsed())
+}
 
 /// The commands in one log entry: all that were waiting when the entry was made.
 ///
@@ -60,5 +79,11 @@ impl Batch {
     /// Returns the length of the JSON text in bytes.
     pub(super) fn size(&self) -> usize {
         self.0.get().len()
+    }
+}
+
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes of commands", self.size())
     }
 }

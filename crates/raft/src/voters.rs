@@ -2,11 +2,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, ServerState};
 
 use super::machine::Shared;
 use super::members::Member;
-use super::types::{Batch, Raft};
+use super::types::{Raft, TypeConfig};
 
 /// The maximum number of entries by which a learner may be behind when it gets its vote.
 const MAX_LAG: u64 = 64;
@@ -14,7 +15,7 @@ const MAX_LAG: u64 = 64;
 /// Returns the numbers of the servers that have a vote.
 pub(super) fn voters(raft: &Raft) -> impl Iterator<Item = u64> + use<> {
     let metrics = raft.metrics();
-    let membership = Arc::clone(&metrics.borrow().membership_config);
+    let membership = Arc::clone(&metrics.borrow_watched().membership_config);
     let voters: Vec<u64> = membership.membership().voter_ids().collect();
     voters.into_iter()
 }
@@ -22,24 +23,10 @@ pub(super) fn voters(raft: &Raft) -> impl Iterator<Item = u64> + use<> {
 /// While this server leads, gives learners their vote once they have caught up and have the cluster key, and completes
 /// changes that another leader has begun. A leader without the cluster key could neither open secrets nor issue
 /// certificates.
-///
-/// Raft learns from the answers to its messages how far another server has come, but misses an answer that arrives just
-/// after a membership change. If nothing is written after that, it does not ask again. So this task writes an empty
-/// entry now and then while a change is in progress.
 pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
-    /// The first pause between two empty entries, in heartbeat intervals.
-    const FIRST_PAUSE: u32 = 3;
-    /// The longest pause between two empty entries. It is long because a learner may never come.
-    const MAX_PAUSE: Duration = Duration::from_secs(10);
     let mut metrics = raft.metrics();
-    let mut pause = every * FIRST_PAUSE;
-    let mut last = None;
     loop {
         let now = metrics.borrow_and_update().clone();
-        let membership = *now.membership_config.log_id();
-        if last != membership {
-            (last, pause) = (membership, every * FIRST_PAUSE);
-        }
         let next = {
             let state = shared.get().await;
             NextStep::of(&now, |member| state.secrets.grants(&member.name))
@@ -49,26 +36,14 @@ pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
                 if metrics.changed().await.is_err() {
                     return;
                 }
-                continue;
             }
             NextStep::Wait => tokio::time::sleep(every).await,
             NextStep::Change(voters) => {
-                let change = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false);
-                // The change continues even if this task stops waiting for it.
-                match tokio::time::timeout(pause, change).await {
-                    Ok(Ok(_)) => continue,
-                    Ok(Err(error)) => tracing::debug!(%error, "a server has no vote yet"),
-                    Err(_) => tracing::debug!("a server has no vote yet: the change takes long"),
+                if let Err(error) = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await {
+                    tracing::debug!(%error, "a server has no vote yet");
+                    tokio::time::sleep(every).await;
                 }
             }
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_PAUSE);
-        if let Ok(nothing) = Batch::of([])
-            && let Err(fatal) = raft.client_write_ff(nothing).await
-        {
-            tracing::debug!(%fatal, "Raft has stopped");
-            return;
         }
     }
 }
@@ -84,7 +59,7 @@ enum NextStep {
 }
 
 impl NextStep {
-    fn of(metrics: &openraft::RaftMetrics<u64, Member>, may_lead: impl Fn(&Member) -> bool) -> Self {
+    fn of(metrics: &openraft::RaftMetrics<TypeConfig>, may_lead: impl Fn(&Member) -> bool) -> Self {
         let membership = metrics.membership_config.membership();
         let Some(replication) = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader) else {
             return Self::Settled;

@@ -34,6 +34,20 @@ impl Clock {
         self.wall + self.start.elapsed().into()
     }
 
+    /// Waits until the machine's clock has been set by more than a minute since the start, which this one cannot follow.
+    pub async fn wait_for_step(self) {
+        const MAX_OFFSET: Duration = Duration::from_secs(60);
+        while self.offset() <= MAX_OFFSET {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+    }
+
+    /// Returns the absolute difference from the machine's clock.
+    fn offset(&self) -> Duration {
+        let (own, machine) = (self.now(), Self::start().now());
+        (own - machine).max(machine - own).duration()
+    }
+
     /// Returns the time for an agent, which compares the rate of its own clock with it.
     pub(crate) fn reading(&self) -> ServerTime {
         ServerTime { clock: self.id, now: self.now() }
@@ -46,9 +60,7 @@ impl Clock {
         let mut meter = ClockMeter::new(chrony);
         loop {
             let report = meter.measure().await;
-            // This clock has not followed the steps of the machine's since its start.
-            let (own, machine) = (self.now(), Self::start().now());
-            let apart = (own - machine).max(machine - own).duration() + ROUNDING;
+            let apart = self.offset() + ROUNDING;
             group.set_clock_error(report.bound.and_then(|bound| clock_grade((bound.error.duration() + apart).into())));
             tokio::time::sleep(ClockMeter::INTERVAL).await;
         }

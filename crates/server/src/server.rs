@@ -84,7 +84,9 @@ pub enum StartError {
     #[error("two servers are named {0:?}; give each a name of its own")]
     SameName(String),
     /// The server was removed from its cluster before.
-    #[error("server {0} was removed from the cluster; to join again, start it with an empty folder and a new token")]
+    #[error(
+        "server {0} was removed from the cluster; to join again, it needs an empty data directory and a new token (`icefield install --as-server --rejoin`)"
+    )]
     Removed(String),
     /// The server cannot store the packages of programs.
     #[error("the packages of programs cannot be stored: {0}")]

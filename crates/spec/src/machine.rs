@@ -19,6 +19,13 @@ pub struct Machine {
     pub cpu: Cpu,
     /// The memory that is available to replicas.
     pub memory: Bytes,
+    /// True if the node has the CPU that its agent reports. `cpu` is then only assumed until it has joined.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub detect_cpu: bool,
+    /// True if the node has the memory that its agent reports, less a share for the system. `memory` is then only assumed until it
+    /// has joined.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub detect_memory: bool,
     /// Other resources that replicas may need, by name: `gpu`, `disk`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: BTreeMap<String, Amount>,
@@ -47,12 +54,21 @@ impl Machine {
     /// The default Nix system type.
     pub const DEFAULT_SYSTEM: &'static str = "x86_64-linux";
 
+    /// Returns the part of a machine's memory that replicas get by default: all but a sixteenth for the kernel, and 256 MiB for the
+    /// system and the agent.
+    pub fn usable_memory(total: Bytes) -> Bytes {
+        let mib = total.get() >> 20;
+        Bytes::new((mib - mib / 16).saturating_sub(256).max(64) << 20)
+    }
+
     /// Creates a machine with this capacity and defaults for everything else.
     pub fn new(cpu: Cpu, memory: Bytes) -> Self {
         Self {
             base: None,
             cpu,
             memory,
+            detect_cpu: false,
+            detect_memory: false,
             resources: BTreeMap::new(),
             reserve: Reserve::default(),
             taints: BTreeSet::new(),

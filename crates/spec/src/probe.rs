@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CheckTls, HttpCheck, Millis, Name};
 
-/// The way to find out whether a replica is healthy.
+/// A readiness or liveness check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Health {
@@ -15,7 +15,7 @@ pub struct Health {
     /// The longest time that a check may take.
     #[serde(default = "Health::default_timeout")]
     pub timeout: Millis,
-    /// The number of consecutive failures that make a replica unhealthy.
+    /// The number of consecutive failures after which the check has failed.
     #[serde(default = "Health::default_threshold")]
     pub threshold: u32,
     /// The longest time from a replica's start to its first successful check.

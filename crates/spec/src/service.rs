@@ -92,6 +92,11 @@ impl Service {
         }
     }
 
+    /// True if the replicas are interchangeable: any may move, or have another one beside it.
+    pub fn is_stateless(&self) -> bool {
+        !self.daemon && !self.rules.gang && self.unit.is_stateless()
+    }
+
     /// Returns the service's revision: the hash of its unit.
     pub fn revision(&self) -> Revision {
         self.unit.revision()

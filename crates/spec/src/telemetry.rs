@@ -20,6 +20,9 @@ pub struct Telemetry {
     /// The receivers of alerts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<AlertReceiver>,
+    /// The URL that the leader posts to regularly. Its server raises the alarm when that stops.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_mans_switch: Option<HttpEndpoint>,
     /// The provider by which people log in to the dashboard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<OpenIdProvider>,
@@ -27,14 +30,22 @@ pub struct Telemetry {
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self { every: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), login: None }
+        Self {
+            every: Millis::new(10_000),
+            export: None,
+            prometheus: None,
+            alerts: Vec::new(),
+            dead_mans_switch: None,
+            login: None,
+        }
     }
 }
 
 impl Telemetry {
     /// Returns the names of all secrets that it uses.
     pub fn secrets(&self) -> BTreeSet<&Name> {
-        let mut endpoints: Vec<&HttpEndpoint> = self.export.iter().chain(&self.prometheus).collect();
+        let mut endpoints: Vec<&HttpEndpoint> =
+            self.export.iter().chain(&self.prometheus).chain(&self.dead_mans_switch).collect();
         let mut secrets: BTreeSet<&Name> = self.login.iter().filter_map(|login| login.secret.as_ref()).collect();
         for receiver in &self.alerts {
             match receiver {

@@ -79,7 +79,7 @@ impl TemplateData {
             texts: texts.into_iter().map(|(name, text)| (name.to_owned(), text)).collect(),
             index: context.index,
             ports: context.ports.clone(),
-            volumes: unit.volumes.keys().map(|name| (name.clone(), format!("{}/{name}", context.volumes))).collect(),
+            volumes: context.volumes.clone(),
             env: unit.env.keys().chain(&unit.discovery_variable_names()).filter_map(own).collect(),
             ..Self::default()
         }

@@ -40,6 +40,9 @@ pub struct Unit {
     /// The ports that each replica listens on, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<Name, Port>,
+    /// The ports that anybody may connect to. On a node with a public address, the others are open to nodes only.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub public: BTreeSet<Name>,
     /// Environment variables. Their values may refer to the replica's variables as `$NAME`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
@@ -60,14 +63,18 @@ pub struct Unit {
     /// submitted spec are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub used_ports: FixedPorts,
-    /// The health check. Without one, a replica is healthy as long as its process runs.
+    /// The readiness check: a replica that fails it gets no traffic, and is not restarted. Without one, a replica is healthy as long
+    /// as its process runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
+    /// The liveness check: a replica that fails it is restarted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub liveness: Option<Health>,
     /// True if each replica may run at most once at any time, whatever fails. A node that cannot renew its lease kills
     /// the replica before any other node starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub singleton: bool,
-    /// The restarts of a replica that has ended by itself or failed its health check.
+    /// The restarts of a replica that has ended by itself or failed its liveness check.
     #[serde(default, skip_serializing_if = "RestartPolicy::is_default")]
     pub restart: RestartPolicy,
     /// The time that a replica with ports keeps running after it was removed from service discovery. It gives clients
@@ -111,6 +118,7 @@ impl Unit {
             resources: BTreeMap::new(),
             volumes: BTreeMap::new(),
             ports: BTreeMap::new(),
+            public: BTreeSet::new(),
             env: BTreeMap::new(),
             secret_env: BTreeMap::new(),
             files: BTreeMap::new(),
@@ -118,6 +126,7 @@ impl Unit {
             uses: Vec::new(),
             used_ports: BTreeMap::new(),
             health: None,
+            liveness: None,
             singleton: false,
             restart: RestartPolicy::default(),
             drain: Self::default_drain(),
@@ -133,9 +142,30 @@ impl Unit {
         self.singleton || self.volumes.values().any(|volume| volume.source.is_exclusive())
     }
 
+    /// True if a replica has no volumes, is no singleton, and is not a part of its node's system.
+    pub fn is_stateless(&self) -> bool {
+        self.volumes.is_empty() && !self.singleton && !self.run.is_node_wide()
+    }
+
     /// True if a folder on a node ties each replica to that node.
     pub fn is_tied(&self) -> bool {
-        self.volumes.values().any(|volume| volume.source.is_host())
+        self.local_volumes().next().is_some()
+    }
+
+    /// Returns the longest time that the checks give a replica to start.
+    pub fn startup_grace(&self) -> Millis {
+        let graces = self.health.iter().chain(&self.liveness).map(|check| check.grace);
+        graces.max().unwrap_or(Health::default_grace())
+    }
+
+    /// Returns the keys of the volumes that are on the node's own disk.
+    pub fn local_volumes(&self) -> impl Iterator<Item = &Name> {
+        self.volumes.iter().filter(|(_, volume)| volume.source.is_host()).map(|(key, _)| key)
+    }
+
+    /// Returns the path of each volume, by key, if each is a subdirectory of `directory` that is named by its key.
+    pub fn volume_paths(&self, directory: &str) -> BTreeMap<Name, String> {
+        self.volumes.keys().map(|key| (key.clone(), format!("{directory}/{key}"))).collect()
     }
 
     /// Returns the protocols of the ports that are not for both TCP and UDP.

@@ -1,7 +1,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Health, Millis, Unit};
+use crate::{Millis, Unit};
 
 /// The settings for the rollout of a new revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -15,8 +15,15 @@ pub struct Update {
     /// which doubles the number.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_surge: u32,
+    /// True if a stateless service without fixed ports gets one extra replica and takes none down, as long as a node has room for it.
+    /// Otherwise `max_unavailable` and `max_surge` apply.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefer_surge: bool,
     /// The time that a new replica must be healthy before the rollout counts it as good.
     pub healthy_for: Millis,
+    /// The time that one replica of a new revision must be healthy before any counts as good, if that is longer.
+    #[serde(default, skip_serializing_if = "is_instant")]
+    pub first_healthy_for: Millis,
     /// The longest time that one step may take. After that, the rollout has failed.
     pub deadline: Millis,
     /// True if a failed rollout returns to the last good revision.
@@ -73,10 +80,14 @@ impl Update {
     /// Returns the deadline of a step if none is declared: one minute, or more if a replica of `unit` may take longer to
     /// replace another one and to prove itself.
     pub fn deadline_for(&self, unit: &Unit) -> Millis {
-        /// The time for everything else, such as downloads.
+        /// The time for everything else, such as downloads and the default `first_healthy_for`.
         const SPARE: Millis = Millis::new(15_000);
-        let grace = unit.health.as_ref().map_or(Health::default_grace(), |health| health.grace);
-        (unit.drain + unit.stop_grace + grace + self.healthy_for + SPARE).max(Self::default().deadline)
+        (unit.drain + unit.stop_grace + unit.startup_grace() + self.healthy_for + SPARE).max(Self::default().deadline)
+    }
+
+    /// Returns the default policy, except that every new replica must be healthy for `healthy_for`, within `deadline`.
+    pub fn timed(healthy_for: Millis, deadline: Millis) -> Self {
+        Self { healthy_for, first_healthy_for: Millis::default(), deadline, ..Self::default() }
     }
 
     /// True if the rollout may start replicas beyond the declared number.
@@ -93,7 +104,7 @@ impl Update {
     pub fn surge(&self, replicas: u32) -> u32 {
         match self.kind {
             Strategy::BlueGreen { .. } => replicas,
-            Strategy::Rolling | Strategy::Canary { .. } => self.max_surge,
+            Strategy::Rolling | Strategy::Canary { .. } => self.max_surge.max(self.prefer_surge.into()),
         }
     }
 
@@ -112,7 +123,9 @@ impl Default for Update {
             kind: Strategy::Rolling,
             max_unavailable: 1,
             max_surge: 0,
+            prefer_surge: false,
             healthy_for: Millis::new(1_000),
+            first_healthy_for: Millis::new(10_000),
             deadline: Millis::new(60_000),
             rollback: true,
             traffic: None,
@@ -134,6 +147,10 @@ impl Share {
     }
 }
 
+fn is_instant(time: &Millis) -> bool {
+    time.get() == 0
+}
+
 fn is_zero(value: &u32) -> bool {
     *value == 0
 }
@@ -141,6 +158,7 @@ fn is_zero(value: &u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Health;
 
     #[test]
     fn a_rolling_update_leaves_its_defaults_out_of_the_json() {

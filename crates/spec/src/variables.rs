@@ -25,8 +25,8 @@ pub struct ReplicaContext<'a> {
     pub endpoints: &'a str,
     /// The folder with the unit's package, if it has one.
     pub package: Option<&'a str>,
-    /// The folder that contains a folder for each volume, named after the volume.
-    pub volumes: &'a str,
+    /// The directory of each volume, by key.
+    pub volumes: &'a BTreeMap<Name, String>,
     /// The folder that the relative paths of the replica's files refer to.
     pub files: &'a str,
     /// The folder with the files that contain secrets, if it is a separate one. Its files are named by [`credential_name`].
@@ -128,7 +128,7 @@ pub fn replica_variables(
     let mut given: BTreeMap<String, String> = FIXED.iter().map(|name| (*name).to_owned()).zip(values).collect();
     given.extend(context.package.map(|folder| (PACKAGE.to_owned(), folder.to_owned())));
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
-    given.extend(unit.volumes.keys().map(|name| (volume_variable(name), format!("{}/{name}", context.volumes))));
+    given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));
     let path = |(file, declared): (&String, &ConfigFile)| match (&declared.content, context.credentials) {
         _ if file.starts_with('/') => file.clone(),
         (FileContent::Secret { .. }, Some(folder)) => format!("{folder}/{}", credential_name(file)),
@@ -273,7 +273,7 @@ mod tests {
             ports: &BTreeMap::from([(name("raft-rpc"), 7000)]),
             endpoints: "/endpoints",
             package: None,
-            volumes: "/volumes/db-3",
+            volumes: &unit.volume_paths("/volumes/db-3"),
             files: "/files/db-3",
             credentials: None,
         };

@@ -20,7 +20,7 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamedVolume {
-    /// The volume that has the name. A replica's other volumes go along with it, because all are in one folder.
+    /// The volume that has the name. A replica's other volumes go along with it.
     pub volume: Name,
     /// The name, which only one service of a namespace has.
     pub name: Name,

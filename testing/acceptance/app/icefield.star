@@ -35,5 +35,3 @@ service("web",
 job("tick", run = exec(["true"]), schedule = cron("* * * * *"), retries = 3)
 
 gateway("public", routes = [route("shop.test", to = "web")])
-
-slo("database", service = "db", objective = 99.9, window = "1h")

@@ -1,13 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::rc::Rc;
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use icefield_lab::require;
 
-use crate::machine::stdout_of;
 use crate::status::{Members, Status};
 use crate::watchdog::WEBHOOK_PORT;
 use crate::{Machine, Network, Shell, wait_for};
@@ -27,12 +25,10 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Installs a cluster of three machines.
     pub(crate) fn install() -> Self {
-        require::programs(&["strip", "git", "bwrap", "slirp4netns"]);
+        require::programs(&["git", "bwrap", "slirp4netns"]);
         let network = Network::new();
         let laptop = Machine::new(&network, "laptop");
-        // Tests are in target/PROFILE/deps. More than half of the program is symbols, and it is copied many times.
-        let built = env::current_exe().unwrap().with_file_name("../icefield");
-        stdout_of(Command::new("strip").arg(built).arg("-o").arg(laptop.shell().host_path(PROGRAM))).unwrap();
+        laptop.copy_program();
 
         let mut fleet = Self { network, laptop, machines: BTreeMap::new(), created: 0 };
         for role in ["--new-cluster", "--as-server", "--as-server"] {
@@ -78,9 +74,9 @@ impl Fleet {
     /// Applies a fleet's file that declares the present machines.
     pub(crate) fn apply(&self) {
         let webhook = format!("http://{}:{WEBHOOK_PORT}/", self.laptop.address());
-        let mut file = format!("cluster('acceptance')\ntelemetry(every = '2s', alerts = [webhook('{webhook}')])\n");
+        let mut file = format!("cluster('acceptance')\ntelemetry(alerts = [webhook('{webhook}')])\n");
         for name in self.machines.keys() {
-            writeln!(file, "node('{name}', cpu = 2, memory = '2GiB')").unwrap();
+            writeln!(file, "node('{name}')").unwrap();
         }
         fs::write(self.operator().host_path("/root/icefield.star"), file).unwrap();
         self.operator().run("icefield apply --yes");
@@ -99,8 +95,8 @@ impl Fleet {
 
     /// Fails unless every machine is a ready node and a voting server, and nothing needs the operator.
     pub(crate) fn check_settled(&self, status: &Status) -> Result<(), String> {
-        if let Some(condition) = status.troubles.first() {
-            return Err(condition.to_string());
+        if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_about_the_past()) {
+            return Err(condition.message.clone());
         }
         let urls = self.server_urls();
         for (name, machine) in &self.machines {

@@ -1,14 +1,13 @@
 //! The parts of `icefield … --json` that the suite reads.
 
 use serde::Deserialize;
-use serde_json::Value;
 
 /// The output of `icefield status`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Status {
     pub(crate) leader: Option<String>,
     #[serde(default)]
-    pub(crate) troubles: Vec<Value>,
+    pub(crate) conditions: Vec<Condition>,
     pub(crate) services: Vec<Service>,
     pub(crate) nodes: Vec<Node>,
 }
@@ -18,6 +17,12 @@ impl Status {
         self.services.iter().find(|service| service.name == name).ok_or_else(|| format!("there is no service {name}"))
     }
 
+    /// Fails unless there is a condition of this kind whose message or subject contains `text`.
+    pub(crate) fn check_condition(&self, kind: &str, text: &str) -> Result<(), String> {
+        let matches = |one: &Condition| one.kind == kind && (one.message.contains(text) || one.subject == text);
+        if self.conditions.iter().any(matches) { Ok(()) } else { Err(format!("{:#?}", self.conditions)) }
+    }
+
     /// Fails unless the node is in this state.
     pub(crate) fn check_node(&self, name: &str, expected: &str) -> Result<(), String> {
         match self.nodes.iter().find(|node| node.name == name) {
@@ -25,6 +30,28 @@ impl Status {
             other => Err(format!("node {name} is not {expected}: {other:?}")),
         }
     }
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Condition {
+    pub(crate) kind: String,
+    pub(crate) subject: String,
+    pub(crate) message: String,
+    pub(crate) severity: String,
+}
+
+impl Condition {
+    /// Returns true if it tells of something that has failed, which may be over by now.
+    pub(crate) fn is_about_the_past(&self) -> bool {
+        ["rollout-failed", "job-failed", "high-error-rate"].contains(&self.kind.as_str())
+    }
+}
+
+/// The body of a webhook request.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Alert {
+    pub(crate) firing: Vec<Condition>,
+    pub(crate) resolved: Vec<Condition>,
 }
 
 #[derive(Debug, Deserialize)]

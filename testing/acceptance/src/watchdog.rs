@@ -5,11 +5,9 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use crate::Shell;
 use crate::client::Client;
-use crate::status::Status;
+use crate::status::{Alert, Condition, Status};
 use crate::wait::{Periodic, wait_for};
 
 /// The port on the laptop that receives alerts.
@@ -24,15 +22,13 @@ const REPORT_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) struct Outage {
     start: Instant,
     status: Result<Status, String>,
-    firing: Vec<String>,
+    firing: Vec<Condition>,
 }
 
 impl Outage {
     pub(crate) fn was_reported(&self) -> bool {
-        let looks_healthy = self.status.as_ref().is_ok_and(|status| {
-            status.troubles.is_empty() && status.services.iter().all(|service| service.healthy >= service.desired)
-        });
-        !looks_healthy && !self.firing.is_empty()
+        let is_urgent = |conditions: &[Condition]| conditions.iter().any(|condition| condition.severity == "page");
+        self.status.as_ref().map_or(true, |status| is_urgent(&status.conditions)) && is_urgent(&self.firing)
     }
 }
 
@@ -64,9 +60,20 @@ impl Watchdog {
         Self { operator, outages, _task: task }
     }
 
-    /// Waits until all alerts are resolved.
+    /// Waits until all urgent alerts are resolved.
     pub(crate) fn wait_for_no_alerts(&self) {
-        wait_for("the alerts to be resolved", || firing_alerts(self.operator).pop().map_or(Ok(()), Err));
+        wait_for("the alerts to be resolved", || {
+            let urgent = firing_alerts(self.operator).into_iter().find(|condition| condition.severity == "page");
+            urgent.map_or(Ok(()), |condition| Err(condition.message))
+        });
+    }
+
+    /// Waits until an alert of this kind fires.
+    pub(crate) fn wait_for_alert(&self, kind: &str) {
+        wait_for(&format!("the alert {kind}"), || {
+            let firing = firing_alerts(self.operator);
+            if firing.iter().any(|condition| condition.kind == kind) { Ok(()) } else { Err(format!("{firing:?}")) }
+        });
     }
 
     /// Waits until [`Self::take_outages`] has one to return.
@@ -79,18 +86,18 @@ impl Watchdog {
     }
 }
 
-/// Returns the texts of the alerts that have arrived, and have not been resolved since.
-fn firing_alerts(operator: Shell) -> Vec<String> {
+/// Returns the conditions of the alerts that have arrived, and have not been resolved since.
+fn firing_alerts(operator: Shell) -> Vec<Condition> {
     let log = fs::read_to_string(operator.host_path(ALERT_LOG)).unwrap();
     let mut firing = BTreeMap::new();
     // The last line may be incomplete.
     for line in log.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
-        let alert: Value = serde_json::from_str(line).unwrap();
-        let name = alert["objective"]["name"].to_string();
-        if alert["objective"]["alert"].is_null() {
-            firing.remove(&name);
-        } else {
-            firing.insert(name, alert["text"].to_string());
+        let alert: Alert = serde_json::from_str(line).unwrap();
+        for condition in alert.resolved {
+            firing.remove(&(condition.kind, condition.subject));
+        }
+        for condition in alert.firing {
+            firing.insert((condition.kind.clone(), condition.subject.clone()), condition);
         }
     }
     firing.into_values().collect()

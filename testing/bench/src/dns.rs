@@ -91,7 +91,8 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
     }
     // A thread inherits the cores of the thread that starts it.
     pin(0)?;
-    let server = DnsServer::start(([127, 0, 0, 1], 0).into(), Arc::new(RwLock::new(zone)), &Forward::default(), 1)?;
+    let server =
+        DnsServer::start(([127, 0, 0, 1], 0).into(), Arc::new(RwLock::new(zone)), &Forward::To(Vec::new()), 1)?;
     pin(1)?;
     let questions: Result<Vec<Vec<u8>>, Failure> =
         (0..SERVICES).map(|service| question(&format!("service-{service}.shop.icefield"))).collect();

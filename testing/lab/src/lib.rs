@@ -5,6 +5,7 @@
 //! - [`Machine`] is a host that is switched on; a [`Program`] runs on it.
 //! - [`resolver`] looks up the addresses of services, as a client of the cluster does.
 //! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
+//! - [`SmallDisk`] is a file system that a test can fill.
 //! - [`write_script`] writes programs that tests put in the place of real ones.
 //! - [`TestImage`] and [`TestRegistry`] supply containers; [`TestKernel`] and [`write_busybox_root`] supply microVMs.
 //! - [`firecracker_main`] stands in for Firecracker where there is no KVM.
@@ -24,6 +25,7 @@ mod ports;
 pub mod require;
 pub mod resolver;
 mod script;
+mod small_disk;
 pub mod time;
 
 pub use firecracker::firecracker_main;
@@ -33,6 +35,7 @@ pub use images::{TestImage, TestRegistry};
 pub use machine::{Machine, Program};
 pub use ports::reserve_port;
 pub use script::write_script;
+pub use small_disk::SmallDisk;
 
 /// A stand-in for NixOS that builds images, for `nixpkgs =` of a base.
 pub const NIXOS_WITH_IMAGES: &str = include_str!("nixos_with_images.nix");

@@ -136,13 +136,13 @@ impl Agent {
             process.pass(may_fenced || !process.is_singleton, now);
         }
         let Machine { disk, generation, processes, .. } = machine;
-        let mut copies = Vec::new();
         if let Some(Generation { plan, .. }) = generation {
             let running =
                 processes.iter().filter(|(_, process)| process.is_there()).map(|(replica, _)| replica.clone());
             hub.check(volumes::NAME, disk.write(plan, running, &mut hub.volumes()));
-            copies = disk.copy(plan, &mut hub.volumes(), now);
+            disk.sync(plan, &mut hub.volumes(), now);
         }
+        let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.plan));
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
             clock: None,
@@ -164,7 +164,8 @@ impl Agent {
             ended_logs: Vec::new(),
             boot: None,
             folder: None,
-            copies,
+            copies: Vec::new(),
+            inventory: Some(inventory),
             log_sinks: Vec::new(),
             leaving: false,
             returning,

@@ -3,8 +3,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use icefield_api::{NodeAction, RolloutAction, VolumeOwner};
-use icefield_cluster::state::{BaseStep, KeyRecord, MoveEnd, SecretId, SecretStep, VolumeStep};
+use icefield_api::{NodeAction, RolloutAction, VolumeOwner, VolumeRemoval};
+use icefield_cluster::state::{BaseStep, KeyRecord, MoveAbort, SecretId, SecretStep, VolumeStep};
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::ReplicaId;
 use icefield_raft::ProposeError;
@@ -279,26 +279,16 @@ impl Client {
     async fn move_volumes(&mut self) {
         let handle = async |server: Arc<Server>| server.read().await;
         let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::PATIENCE, handle).await else { return };
-        let left: Vec<_> = state.left.iter().map(|(owner, left)| (owner, left.node.clone())).collect();
-        for (owner, node) in left {
-            for is_done in [false, true] {
-                let owner = owner.clone();
-                let node = node.clone();
-                let namespace = None;
-                let step = match is_done {
-                    false => VolumeStep::Remove { owner, node, namespace },
-                    true => VolumeStep::Removed { owner, node, namespace },
-                };
-                self.write(&Command::Volume { at: Timestamp::EPOCH, step }).await;
+        for (owner, copy) in state.volumes.iter().filter(|(_, copy)| !copy.is_current()) {
+            let removal = VolumeRemoval { owner: owner.clone(), node: copy.node.clone(), id: Some(copy.id) };
+            let command = Command::Volume { at: Timestamp::EPOCH, step: VolumeStep::Remove(removal) };
+            if let WriteResult::Done(Applied::Done(_), _) = self.write(&command).await {
+                self.hub.volumes().deletions.insert((copy.node.clone(), copy.id, copy.epoch));
             }
         }
         let replica = ReplicaId::new(name("store"), ReplicaIndex::new(0));
         let step = match state.moves.get(&replica) {
-            Some(one) => {
-                let folder = one.folder.clone();
-                let reason = MoveEnd::Cancelled;
-                VolumeStep::Abandon { replica, folder, reason, copied: false }
-            }
+            Some(running) => VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled },
             None => {
                 let owner = VolumeOwner { service: replica.service, index: Some(ReplicaIndex::new(0)) };
                 VolumeStep::Move { owner, node: node_name(self.rng.below(self.nodes)) }

@@ -102,6 +102,9 @@ impl SpecVariant {
         services[0].1.rules.spread = vec![Spread { max: Some(1), ..Spread::over("node") }];
         services[0].1.unit.ports.insert(name("http"), Port::Dynamic);
         services[1].1.rules.require.insert("disk".into(), Condition::one_of(["ssd"]));
+        // These two must never get an extra replica, although the language would ask for one.
+        services[2].1.update.prefer_surge = true;
+        services[3].1.update.prefer_surge = true;
         services[2].1.unit.singleton = true;
         services[3].1.unit.volumes.insert(name("data"), Volume::default());
         // An attempt that is lost with its node counts as a retry, and nodes are lost often here.
@@ -196,6 +199,6 @@ pub(crate) fn unit(version: &str, cpu: u64) -> Unit {
 }
 
 pub(crate) fn service(replicas: u32, unit: Unit) -> Service {
-    let update = Update { healthy_for: Millis::new(500), deadline: Millis::new(20_000), ..Update::default() };
+    let update = Update::timed(Millis::new(500), Millis::new(20_000));
     Service { rules: Rules::default(), update, ..Service::new(replicas, unit) }
 }

@@ -118,15 +118,16 @@ impl Machine {
     /// replica whose secrets are missing has to wait.
     pub(crate) fn apply_generation(&mut self, now: u64) {
         let Some(Generation { plan, .. }) = &self.generation else { return };
+        let is_sent = |replica: &ReplicaId| plan.sends.values().any(|send| send.replica == *replica);
         self.processes.retain(|replica, process| {
             let is_of =
                 |planned: &PlannedReplica| (planned.revision, planned.restart) == (process.revision, process.restart);
-            plan.replicas.get(replica).is_some_and(is_of) && !plan.sends.contains_key(replica)
+            plan.replicas.get(replica).is_some_and(is_of) && !is_sent(replica)
         });
         let may_fenced = self.fence.is_some_and(|fence| Instant::now() < fence);
         for (replica, PlannedReplica { restart, .. }) in &plan.replicas {
             let Some(planned) = plan.unit(replica) else { continue };
-            if (planned.unit.once && !may_fenced) || plan.sends.contains_key(replica) {
+            if (planned.unit.once && !may_fenced) || is_sent(replica) {
                 continue;
             }
             let own = planned.unit.secrets.values().map(|number| Some((*number, self.secrets.get(number)?.clone())));

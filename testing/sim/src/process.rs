@@ -140,6 +140,7 @@ impl Process {
             restarts: self.restarts,
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
             memory_kills: 0,
+            crash_loop: false,
             exit: self.exit,
         }
     }

@@ -31,7 +31,9 @@ impl Transport for SimTransport {
         let failed = move |reason: &str| TransportError { to: name, reason: reason.to_owned() };
         if let Some(to) = self.hub.find(&message.to.api) {
             // The message is sent at once, and stays under way even if nobody waits for the answer any longer.
-            if matches!(message.rpc, Rpc::Append | Rpc::Vote) && self.hub.network.duplicates() {
+            if matches!(message.rpc, Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader)
+                && self.hub.network.duplicates()
+            {
                 let twice = transport.clone();
                 let again = message.clone();
                 tokio::spawn(async move { drop(twice.deliver(to, again).await) });

@@ -1,7 +1,9 @@
-use std::collections::BTreeMap;
+//! The volumes on a machine's disk. The rules for their metadata are those of real agents.
 
-use icefield_api::{CopyProgress, CopyState, VolumeCopy};
-use icefield_plan::{NodePlan, ReplicaId, VolumeFolder};
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::{StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner};
+use icefield_plan::{Epoch, NodePlan, ReplicaId, VolumeId};
 use icefield_spec::Name;
 
 use crate::invariants::volumes::Writes;
@@ -9,23 +11,35 @@ use crate::invariants::volumes::Writes;
 /// The time that a copy takes, in milliseconds.
 const COPY: u64 = 600;
 
-/// The volumes on a machine's disk, by folder. Each is the number of the writes to it.
+/// The volumes on a machine's disk, each with the number of the writes to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
-    folders: BTreeMap<VolumeFolder, u64>,
+    volumes: BTreeMap<VolumeId, (VolumeMetadata, u64)>,
     /// The copies that are under way: the content, and the time when they began. They do not survive a power cut.
-    copying: BTreeMap<VolumeFolder, (u64, u64)>,
+    copying: BTreeMap<(VolumeId, Epoch), (u64, u64)>,
 }
 
-/// The volumes that machines let others copy, and the number of all writes.
+/// The messages about volumes between machines and clients, and the number of all writes.
 #[derive(Debug, Default)]
 pub(crate) struct SharedVolumes {
     pub(crate) writes: Writes,
-    offers: BTreeMap<(Name, VolumeFolder), u64>,
+    /// The copies that their nodes are asked to delete.
+    pub(crate) deletions: BTreeSet<(Name, VolumeId, Epoch)>,
+    offers: BTreeMap<(Name, VolumeId, Epoch), u64>,
 }
 
 impl Disk {
-    /// Lets each of the replicas `running` write to its volumes.
+    /// Returns true if an agent would start `replica`.
+    pub(crate) fn is_ready(&self, plan: &NodePlan, replica: &ReplicaId) -> bool {
+        let is_there = |key| {
+            let planned = plan.replicas[replica].volumes.get(key).filter(|planned| planned.preparation.is_none());
+            planned.is_some_and(|planned| VolumeFault::of(planned, self.stored(planned.id).as_ref()).is_none())
+        };
+        plan.sends.values().all(|send| send.replica != *replica)
+            && plan.unit(replica).is_some_and(|planned| planned.unit.local_volumes().all(is_there))
+    }
+
+    /// Lets each of the replicas `running` write to its volumes, if they are ready.
     pub(crate) fn write(
         &mut self,
         plan: &NodePlan,
@@ -33,45 +47,63 @@ impl Disk {
         shared: &mut SharedVolumes,
     ) -> Result<(), String> {
         for replica in running {
-            let Some(planned) = plan.replicas.get(&replica).filter(|_| is_tied(plan, &replica)) else { continue };
-            let own = || VolumeFolder::of(&replica, planned.volumes.as_ref());
-            let content = self.folders.entry(planned.folder.clone().unwrap_or_else(own)).or_default();
-            *content = shared.writes.write(&replica, &plan.node, *content)?;
+            if !self.is_ready(plan, &replica) {
+                continue;
+            }
+            for planned in plan.replicas[&replica].volumes.values() {
+                let (_, content) = self.volumes.get_mut(&planned.id).expect("a ready volume exists");
+                *content = shared.writes.write(&replica, &plan.node, *content)?;
+            }
         }
         Ok(())
     }
 
-    /// Lets others copy the volumes that the plan sends, and copies those that it fetches. Returns a report of the copies.
-    pub(crate) fn copy(&mut self, plan: &NodePlan, shared: &mut SharedVolumes, now: u64) -> Vec<VolumeCopy> {
-        shared.offers.retain(|(node, _), _| *node != plan.node);
-        for sent in plan.sends.values() {
-            let content = self.folders.get(&sent.folder).copied().unwrap_or_default();
-            shared.offers.insert((plan.node.clone(), sent.folder.clone()), content);
-        }
-        let mut reports = Vec::new();
-        for fetch in plan.fetches.values() {
-            let offer = shared.offers.get(&(fetch.from.clone(), fetch.source.clone()));
-            if let (None, Some(content)) = (self.copying.get(&fetch.folder), offer) {
-                self.copying.insert(fetch.folder.clone(), (*content, now));
+    /// Prepares, offers, fetches and deletes volumes as an agent does.
+    pub(crate) fn sync(&mut self, plan: &NodePlan, shared: &mut SharedVolumes, now: u64) {
+        for (replica, planned) in &plan.replicas {
+            let owner = VolumeOwner::of(replica, false);
+            for (key, planned) in &planned.volumes {
+                self.set(VolumeMetadata::update(planned, &owner, key, self.stored(planned.id).as_ref()));
             }
-            if let Some((content, since)) = self.copying.get(&fetch.folder)
-                && now >= since + COPY
-            {
-                self.folders.insert(fetch.folder.clone(), *content);
-            }
-            let is_done = self.folders.contains_key(&fetch.folder);
-            let state = if is_done { CopyState::Done } else { CopyState::Copying(CopyProgress::default()) };
-            reports.push(VolumeCopy { folder: fetch.folder.clone(), state });
         }
-        reports
+        shared.offers.retain(|(node, ..), _| *node != plan.node);
+        for (id, send) in &plan.sends {
+            if let Some(content) = self.set(VolumeMetadata::seal(send, self.stored(*id).as_ref())) {
+                shared.offers.insert((plan.node.clone(), *id, send.epoch), content);
+            }
+        }
+        for (id, fetch) in &plan.fetches {
+            let Some(offer) = shared.offers.get(&(fetch.from.clone(), *id, fetch.epoch)) else { continue };
+            let (content, since) = *self.copying.entry((*id, fetch.epoch)).or_insert((*offer, now));
+            if now >= since + COPY {
+                let owner = VolumeOwner::of(&fetch.replica, false);
+                self.volumes
+                    .entry(*id)
+                    .or_insert((VolumeMetadata::new(*id, fetch.epoch, owner, fetch.key.clone()), content));
+            }
+        }
+        self.volumes.retain(|id, (metadata, _)| !shared.deletions.remove(&(plan.node.clone(), *id, metadata.epoch)));
+    }
+
+    /// Returns what an agent with this plan reports.
+    pub(crate) fn inventory(&self, plan: Option<&NodePlan>) -> VolumeInventory {
+        VolumeInventory::new(self.volumes.keys().filter_map(|id| Some((*id, self.stored(*id)?))).collect(), plan)
     }
 
     /// Forgets everything that is not safely on disk.
     pub(crate) fn lose_power(&mut self) {
         self.copying.clear();
     }
-}
 
-fn is_tied(plan: &NodePlan, replica: &ReplicaId) -> bool {
-    plan.unit(replica).is_some_and(|planned| planned.unit.is_tied())
+    fn stored(&self, id: VolumeId) -> Option<StoredVolume> {
+        self.volumes.get(&id).map(|(metadata, _)| StoredVolume { metadata: Some(metadata.clone()), mounted: false })
+    }
+
+    /// Writes metadata, if there is any, and returns the content of its volume.
+    fn set(&mut self, metadata: Option<VolumeMetadata>) -> Option<u64> {
+        let metadata = metadata?;
+        let content = self.volumes.get(&metadata.id).map_or(0, |(_, content)| *content);
+        self.volumes.insert(metadata.id, (metadata, content));
+        Some(content)
+    }
 }

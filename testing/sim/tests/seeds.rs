@@ -1,10 +1,11 @@
 //! Runs fixed and fresh seeds, and checks that runs with a planted fault fail.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::thread::available_parallelism;
 
 use icefield_sim::warnings::{self, Reaction, Scenario};
-use icefield_sim::{Outcome, Setup, Tally, run};
+use icefield_sim::{Outcome, Setup, Tally, restores, run};
 
 fn threads() -> usize {
     available_parallelism().map_or(1, usize::from)
@@ -23,6 +24,11 @@ fn assert_invariants_hold(seeds: Range<u64>) {
 #[test]
 fn whatever_fails_no_invariant_is_broken() {
     assert_invariants_hold(0..20);
+}
+
+#[test]
+fn a_failover_from_a_draining_node_is_not_blamed_on_the_drain() {
+    assert_invariants_hold(1_798_750_504_101..1_798_750_504_102);
 }
 
 fn assert_deterministic(seeds: Range<u64>) {
@@ -49,9 +55,33 @@ fn replicas_leave_machines_that_report_errors_before_they_fail() {
     assert!(avoided.interrupted < ignored.interrupted / 2, "{avoided:?}, {ignored:?}");
 }
 
+fn assert_data_survives_restores(seeds: Range<u64>) {
+    let mut faults = BTreeSet::new();
+    let failures: Vec<String> =
+        seeds.filter_map(|seed| restores::run(seed).map(|had| faults.extend(had)).err()).collect();
+    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n\n"));
+    for fault in ["restore", "move", "move cancelled", "service dropped", "node dropped", "disk missing"] {
+        assert!(faults.contains(fault), "no seed had this fault: {fault}");
+    }
+}
+
+#[test]
+fn a_database_never_runs_on_older_data_whatever_is_restored_or_applied() {
+    assert_data_survives_restores(0..100);
+    // In these, the node with the data is absent and undeclared after a restore.
+    for seed in [973, 1_857, 3_481, 3_636, 3_882] {
+        restores::run(seed).unwrap();
+    }
+}
+
 /// These run hundreds of seeds each, so they are built with optimisation.
 mod platforms {
     use super::*;
+
+    #[test]
+    fn data_survives_five_thousand_seeds_of_restores() {
+        assert_data_survives_restores(0..5_000);
+    }
 
     #[test]
     fn a_thousand_fixed_seeds_break_no_invariant() {
@@ -59,9 +89,21 @@ mod platforms {
     }
 
     #[test]
-    fn a_thousand_fresh_seeds_break_no_invariant() {
-        let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
-        assert_invariants_hold(first..first + 1_000);
+    fn five_thousand_fresh_seeds_break_no_invariant() {
+        let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 5_000;
+        assert_invariants_hold(first..first + 5_000);
+    }
+
+    #[test]
+    fn two_lagging_servers_learn_of_a_leader_that_joined_meanwhile() {
+        for seed in [8_993_859_971_111, 8_993_859_971_992] {
+            assert_invariants_hold(seed..seed + 1);
+        }
+    }
+
+    #[test]
+    fn a_blue_green_rollout_drops_the_unplaced_stand_in_of_a_restart() {
+        assert_invariants_hold(8_993_859_971_064..8_993_859_971_065);
     }
 
     #[test]

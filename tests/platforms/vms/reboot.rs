@@ -26,8 +26,7 @@ fn a_machine_that_reboots_comes_back_with_its_services_and_their_data() {
     cluster.join(&guest, "one");
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
-    let life =
-        |guest: &Guest| guest.try_shell("cat /var/lib/icefield/agent/volumes/db-0/data/life").unwrap_or_default();
+    let life = |guest: &Guest| guest.try_shell("cat /var/lib/icefield/agent/volumes/*/data/life").unwrap_or_default();
     let boot_id = |guest: &Guest| guest.shell("cat /proc/sys/kernel/random/boot_id");
     let is_back =
         |cluster: &Cluster| cluster.node("one")["state"] == "ready" && cluster.replica("db")["state"] == "healthy";

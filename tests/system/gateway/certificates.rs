@@ -25,6 +25,8 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     let declaration = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
     let gateways = Entrance::all(&cluster, "public");
+    let cause = "it has no certificate as PEM";
+    wait_for("the condition", || environment.ok(["status"]).contains(cause));
     for name in ["first", "second"] {
         let certificate = self_signed(&environment, name, "DNS:a.test");
         let is_served = |gateway: &Entrance| gateway.curl("https://a.test/", &["--cacert", &certificate]).status == 200;
@@ -40,7 +42,14 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
         ]);
         wait_for("the certificate", || gateways.iter().all(is_served));
     }
-    assert!(environment.ok(["logs", "public"]).contains("the secret site is not used: it has no certificate as PEM"));
+    wait_for("the end of the condition", || !environment.ok(["status"]).contains(cause));
+    let mismatched = ["second.crt", "first.key"].map(|file| std::fs::read_to_string(environment.path(file)).unwrap());
+    let file = environment.write("both", &mismatched.concat());
+    let refused = environment.run(["secret", "set", "site", "--file", file.to_str().unwrap()]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("does not belong to its first certificate"),
+        "{refused:#?}"
+    );
     assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
     cluster.stop();
 }

@@ -86,28 +86,57 @@ telemetry(every = "1s", alerts = [
     environment.write("errors", "0.5");
     wait_for("the failure of the webhook", || {
         environment
-            .ok(["events", "--kind", "objective"])
-            .contains(&format!("by the webhook at {} is tried again", hook.address))
+            .ok(["events", "--kind", "alert"])
+            .contains(&format!("by the webhook at {} has failed", hook.address))
     });
     hook.set(Mood::Kind);
-    let last_alert = || hook.accepted().last().map(|(_, alert)| alert["objective"]["alert"].clone());
-    wait_for("the page", || last_alert() == Some("page".into()));
-    let (head, alert) = hook.accepted().pop().unwrap();
+    let find = |list: &str| {
+        let is_page =
+            |one: &Value| one["kind"] == "error-budget-burn" && (list == "resolved" || one["severity"] == "page");
+        hook.accepted().into_iter().find(|(_, alert)| alert[list].as_array().unwrap().iter().any(is_page))
+    };
+    wait_for("the page", || find("firing").is_some());
+    let (head, alert) = find("firing").unwrap();
     assert!(
         head.contains("authorization: anna:hunter2")
             && alert["text"].as_str().unwrap().contains("its objective checkout (99%)"),
         "{alert}"
     );
-    wait_for("the mail", || mail.lock().unwrap().contains("Subject: [c] page: checkout of web"));
+    wait_for("the mail", || mail.lock().unwrap().contains("Subject: [c] page: error-budget-burn"));
     assert!(mail.lock().unwrap().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
-    wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""alert":"page""#)));
+    wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""severity":"page""#)));
     assert!(environment.ok(["kpi", "web"]).contains("page"));
 
     environment.write("errors", "0");
-    wait_for("the end of the alert", || last_alert() == Some(Value::Null));
-    let events = environment.ok(["events", "--kind", "objective"]);
+    wait_for("the end of the alert", || find("resolved").is_some());
+    let events = environment.ok(["events"]);
     assert!(events.contains("is back on course") && events.contains("touch is not among the programs"), "{events}");
     assert!(!environment.path("forbidden").exists() && !events.contains("hunter2"));
+}
+
+#[test]
+fn a_crash_loop_alerts_without_an_objective_and_a_dead_mans_switch_is_called() {
+    let (environment, hook, switch) = (TestEnvironment::new(), LogServer::start(), LogServer::start());
+    let broken = environment.path("broken");
+    let declaration = format!(
+        r#"cluster("c")
+node("n1", cpu = 2, memory = "1GiB")
+telemetry(alerts = [webhook("http://{}/")], dead_mans_switch = webhook("http://{}/"))
+service("web", run = exec(["sh", "-c", "while ! test -e {}; do sleep 0.1; done; sleep 0.5; exit 3"]))"#,
+        hook.address,
+        switch.address,
+        broken.display()
+    );
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &declaration), None);
+    wait_for("the dead man's switch", || !switch.accepted().is_empty());
+    fs::write(&broken, "").unwrap();
+    let has = |list: &str| hook.accepted().iter().any(|(_, alert)| alert[list][0]["kind"] == "crash-loop");
+    wait_for("the alert", || has("firing"));
+    let status = environment.ok(["status"]);
+    assert!(status.contains("web is in a crash loop") && status.contains("exited with status 3"), "{status}");
+    fs::remove_file(&broken).unwrap();
+    wait_for("its end", || has("resolved"));
+    cluster.stop();
 }
 
 #[test]

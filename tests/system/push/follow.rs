@@ -127,7 +127,7 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     assert_eq!((web("desired"), anna.ok(&["rev-parse", "main"])), (3.into(), two));
     assert_has(
         &anna.ok(&["diff", "main", "proposed"]),
-        &["+    update = rolling(healthy_for = \"0s\"), replicas = 3)"],
+        &["+    update = rolling(max_unavailable = 1, healthy_for = \"0s\"), replicas = 3)"],
     );
     anna.ok(&["merge", "-q", "--ff-only", "proposed"]);
     assert_eq!((following.round("in-sync"), web("desired")), ("[]".into(), 3.into()));

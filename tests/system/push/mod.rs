@@ -10,10 +10,11 @@ mod teams;
 use crate::common::assert_has;
 
 /// Returns a declaration with one service that prints `version`, and becomes healthy at once.
+/// It is replaced in place, so that its log is that of one replica.
 fn declaring(version: &str) -> String {
     format!(
         "service(\"web\", run = exec([\"sh\", \"-c\", \"echo {version}; exec sleep 1000\"]), cpu = \"10m\", memory = \"16MiB\",\n    \
-         update = rolling(healthy_for = \"0s\"))\n"
+         update = rolling(max_unavailable = 1, healthy_for = \"0s\"))\n"
     )
 }
 

@@ -141,5 +141,33 @@ fn a_clock_that_runs_fast_raises_an_alarm() {
     cluster.agent_in("n2", &["s1"], &["--join", &token], &fast);
     until_listed(&cluster.environment, "n2", &["% faster than its server's"]);
     wait_for("its event", || cluster.environment.ok(["events"]).contains("leases allow for 2%"));
-    assert_eq!(cluster.environment.json(["status", "--json"])["troubles"].as_array().unwrap().len(), 1);
+    assert_eq!(cluster.environment.json(["status", "--json"])["conditions"][0]["kind"], "clock-skew");
+}
+
+#[test]
+fn a_server_whose_clock_was_weeks_ahead_works_again_once_it_is_corrected() {
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    require::program("faketime");
+    let mut cluster = SecureCluster::start();
+    let file = "cluster('c')\njob('tick', run = exec(['true']), schedule = cron('* * * * *'))";
+    cluster.environment.write("icefield.star", file);
+    cluster.environment.ok(["apply", "--yes"]);
+    let identity = cluster.data("s1").join("identity.pem");
+    let first = std::fs::read(&identity).unwrap();
+    cluster.terminate("s1");
+
+    let offset = cluster.environment.write("clock", "+20d");
+    let fake = [
+        ("LD_PRELOAD", library.as_str()),
+        ("FAKETIME_TIMESTAMP_FILE", offset.to_str().unwrap()),
+        ("FAKETIME_NO_CACHE", "1"),
+        ("DONT_FAKE_MONOTONIC", "1"),
+    ];
+    cluster.server_in("s1", &[], &fake.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+    wait_for("a certificate from the future", || std::fs::read(&identity).unwrap() != first);
+    cluster.environment.write("clock", "+0");
+    let soon = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 600;
+    cluster.until("the schedule follows the clock", &["status", "--json"], |status| {
+        status["jobs"][0]["next"].as_u64().is_some_and(|next| next / 1_000 < soon)
+    });
 }

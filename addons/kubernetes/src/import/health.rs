@@ -9,8 +9,23 @@ use super::workload::{WorkloadReader, is_empty, time};
 
 impl WorkloadReader<'_, '_> {
     pub(super) fn health(&mut self, rest: &mut SourceList) {
-        let probes = ["readinessProbe", "livenessProbe", "startupProbe"].map(|name| self.container.at(name));
-        let Some(probe) = probes.into_iter().find(|probe| !is_empty(probe)) else { return };
+        let [readiness, liveness, startup] =
+            ["readinessProbe", "livenessProbe", "startupProbe"].map(|name| self.container.at(name));
+        // By itself, a startup probe only delays readiness.
+        let readiness = if is_empty(readiness) && is_empty(liveness) { startup } else { readiness };
+        for (setting, probe) in [("health", readiness), ("liveness", liveness)] {
+            if is_empty(probe) {
+                continue;
+            }
+            match self.check(probe, &[readiness, liveness, startup]) {
+                Some(check) => rest.set(setting, check),
+                None => self.note("its probe is left out, because it is for a port that it does not declare"),
+            }
+        }
+    }
+
+    /// Returns the call that declares `probe`, with the grace that the slowest of `probes` gives; `None` if its port is unknown.
+    fn check(&self, probe: &Yaml, probes: &[&Yaml]) -> Option<String> {
         let port = |path: &str| {
             let wanted = probe.at(path).as_text();
             let mut ports = self.workload.exposure.ports.iter();
@@ -31,7 +46,7 @@ impl WorkloadReader<'_, '_> {
         } else if let Some(port) = port("tcpSocket.port") {
             ("tcp(", vec![port])
         } else if command.is_empty() {
-            return self.note("its probe is left out, because it is for a port that it does not declare");
+            return None;
         } else {
             ("command(", vec![enclose("[", &command, "]")])
         };
@@ -60,17 +75,9 @@ impl WorkloadReader<'_, '_> {
                 + field(probe, "periodSeconds", 10) * field(probe, "failureThreshold", 3)
         };
         let grace =
-            probes.into_iter().filter(|probe| !is_empty(probe)).map(patience).max().filter(|seconds| *seconds > 30);
+            probes.iter().copied().filter(|probe| !is_empty(probe)).map(patience).max().filter(|seconds| *seconds > 30);
         grace.into_iter().for_each(|seconds| arguments.set("grace", time(seconds.min(3600))));
-        rest.set("health", enclose(function, &arguments.0, ")"));
-        if is_empty(probes[1]) {
-            self.note("it had no liveness probe, and is now restarted when its check fails");
-        } else if ["httpGet.path", "tcpSocket.port"]
-            .iter()
-            .any(|path| probes[1].at(path).as_text() != probe.at(path).as_text())
-        {
-            self.note("its liveness probe is left out; it is now restarted when it is not ready");
-        }
+        Some(enclose(function, &arguments.0, ")"))
     }
 
     /// Returns the time for which the hook `preStop` sleeps.

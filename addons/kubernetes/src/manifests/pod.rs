@@ -184,6 +184,8 @@ impl Compiler<'_> {
             uses: _,
             used_ports: _,
             health: _,
+            liveness: _,
+            public: _,
             singleton: _,
             once: _,
         } = workload.unit;

@@ -1,4 +1,4 @@
-//! A health check as the three probes of a container.
+//! Readiness and liveness checks as the probes of a container.
 
 use icefield_platforms::workload::{Variables, listening_ports};
 use icefield_spec::{CheckTls, Health, HttpCheck, HttpMethod, Probe, Unit};
@@ -10,21 +10,26 @@ use super::{Compiler, int, seconds, unless_empty};
 
 impl Compiler<'_> {
     pub(super) fn probes(&mut self, unit: &Unit, variables: &Variables, pod: &mut PodDraft) {
-        let Some(Health { probe, interval, timeout, threshold, grace }) = &unit.health else { return };
+        pod.container.readiness_probe = unit.health.as_ref().map(|check| self.probe("health", check, unit, variables));
+        let Some(liveness) = &unit.liveness else { return };
+        let probe = self.probe("liveness", liveness, unit, variables);
+        let period = seconds(liveness.interval).max(1);
+        let attempts = Some(((seconds(liveness.grace) + period - 1) / period).max(1));
+        pod.container.startup_probe = Some(core::Probe { failure_threshold: attempts, ..probe.clone() });
+        pod.container.liveness_probe = Some(probe);
+    }
+
+    fn probe(&mut self, setting: &'static str, check: &Health, unit: &Unit, variables: &Variables) -> core::Probe {
+        let Health { probe, interval, timeout, threshold, grace: _ } = check;
         let is_fractional = [interval, timeout].iter().any(|time| !time.get().is_multiple_of(1000));
-        self.findings.differ([(is_fractional, "health", "its times are rounded up to seconds")]);
+        self.findings.differ([(is_fractional, setting, "its times are rounded up to seconds")]);
         let port = probe.port().and_then(|port| listening_ports(unit).get(port).copied()).map_or(0, i32::from);
-        let period = seconds(*interval).max(1);
-        let check = core::Probe {
-            period_seconds: Some(period),
+        core::Probe {
+            period_seconds: Some(seconds(*interval).max(1)),
             timeout_seconds: Some(seconds(*timeout).max(1)),
             failure_threshold: Some(int(*threshold)),
             ..self.handler(probe, port, variables)
-        };
-        let attempts = Some(((seconds(*grace) + period - 1) / period).max(1));
-        pod.container.startup_probe = Some(core::Probe { failure_threshold: attempts, ..check.clone() });
-        pod.container.readiness_probe = Some(check.clone());
-        pod.container.liveness_probe = Some(check);
+        }
     }
 
     fn handler(&mut self, probe: &Probe, port: i32, variables: &Variables) -> core::Probe {

@@ -188,6 +188,7 @@ impl Surroundings<'_> {
                     ties: BTreeMap::new(),
                     survives_loss: false,
                     beside: is_beside(pod),
+                    optional: false,
                     had_reservation: false,
                 };
                 classes.push((pod, demand));

@@ -108,6 +108,7 @@ pub(super) struct Service {
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ServiceCheck {
+    pub(super) name: &'static str,
     pub(super) r#type: &'static str,
     pub(super) path: String,
     pub(super) protocol: &'static str,
@@ -117,7 +118,7 @@ pub(super) struct ServiceCheck {
     pub(super) tls_skip_verify: bool,
     pub(super) interval: u64,
     pub(super) timeout: u64,
-    pub(super) check_restart: CheckRestart,
+    pub(super) check_restart: Option<CheckRestart>,
 }
 
 #[derive(Debug, Clone, Default, Serialize)]

@@ -8,7 +8,7 @@ use icefield_platforms::workload::{
 };
 use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
 use icefield_spec::{
-    Condition, Millis, Name, Probe, ResolvedSpec, Rules, Run, Service, ServiceName, Spec, Strategy, Wait,
+    Condition, Health, Millis, Name, Probe, ResolvedSpec, Rules, Run, Service, ServiceName, Spec, Strategy, Wait,
 };
 
 pub use self::api::{Job, PeriodicConfig};
@@ -248,7 +248,7 @@ impl JobWriter<'_> {
         ]);
     }
 
-    /// Asks for the ports, and registers each as a service with the health check that is for it.
+    /// Asks for the ports, and registers each as a service with the checks that are for it.
     fn ports(&mut self, workload: &Workload<'_>, group: &mut api::TaskGroup) {
         let unit = workload.unit;
         let inner = has_own_network(&unit.run).then(|| listening_ports(unit));
@@ -257,8 +257,16 @@ impl JobWriter<'_> {
             let to = inner.as_ref().map_or(0, |inner| inner[name]);
             let asked = api::Port { label: port_label(name), value: port.number().unwrap_or(0), to };
             if asked.value == 0 { &mut network.dynamic_ports } else { &mut network.reserved_ports }.push(asked);
-            let health = unit.health.iter().filter(|health| health.probe.port() == Some(name));
-            let checks = health.map(|health| self.check(health)).collect();
+            let is_for_port = |check: &&Health| check.probe.port() == Some(name);
+            let mut checks: Vec<_> = unit.health.iter().filter(is_for_port).map(|check| self.check(check)).collect();
+            if let Some(liveness) = unit.liveness.iter().find(is_for_port) {
+                let restart = api::CheckRestart { limit: liveness.threshold, grace: nanos(liveness.grace) };
+                checks.push(api::ServiceCheck {
+                    name: "liveness",
+                    check_restart: Some(restart),
+                    ..self.check(liveness)
+                });
+            }
             let registered = self.registered(workload.name, name);
             group.services.push(api::Service {
                 name: registered,
@@ -271,7 +279,7 @@ impl JobWriter<'_> {
             group.networks.push(network);
             group.shutdown_delay = nanos(unit.drain);
         }
-        let is_command = unit.health.as_ref().is_some_and(|health| health.probe.port().is_none());
+        let is_command = unit.health.iter().chain(&unit.liveness).any(|check| check.probe.port().is_none());
         self.findings.differ([(is_command, "command()", "without Consul, a running process is healthy")]);
     }
 
@@ -284,12 +292,12 @@ impl JobWriter<'_> {
         name
     }
 
-    fn check(&mut self, health: &icefield_spec::Health) -> api::ServiceCheck {
+    fn check(&mut self, health: &Health) -> api::ServiceCheck {
         let check = api::ServiceCheck {
+            name: "readiness",
             r#type: "tcp",
             interval: nanos(health.interval).max(1_000_000_000),
             timeout: nanos(health.timeout).max(1_000_000_000),
-            check_restart: api::CheckRestart { limit: health.threshold, grace: nanos(health.grace) },
             ..Default::default()
         };
         self.findings.differ([(

@@ -8,10 +8,11 @@ mod rights;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use icefield_spec::{Name, Privilege, ServiceName, SystemGroup, SystemUser, Unit};
+use icefield_spec::{Privilege, ServiceName, SystemGroup, SystemUser, Unit};
 
 pub(crate) use account::Account;
-use numbers::{NUMBERS, Numbers, owner};
+use numbers::Numbers;
+pub use numbers::SERVICE_UIDS;
 use passwd::Passwd;
 
 use crate::data::Home;
@@ -68,8 +69,8 @@ impl Accounts {
         self.closed.as_ref()
     }
 
-    /// Returns the account that a replica of `service` runs as; `None` for the agent's user. `namespace` is that of its volumes,
-    /// and `work` its own folder. If the machine does not list the user, `passwd` and `group` files that do are written into
+    /// Returns the account that a replica of `service` runs as; `None` for the agent's user. `work` is
+    /// its own directory. If the machine does not list the user, `passwd` and `group` files that do are written into
     /// `names`.
     ///
     /// # Errors
@@ -78,7 +79,6 @@ impl Accounts {
         &self,
         service: &ServiceName,
         unit: &Unit,
-        namespace: Option<&Name>,
         work: &Path,
         names: &Path,
     ) -> Result<Option<Account>, NotStarted> {
@@ -102,7 +102,7 @@ impl Accounts {
         let mut account = match user {
             None => {
                 let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-                let number = numbers.of(&owner(service, unit, namespace), service, &passwd);
+                let number = numbers.of(service, &passwd);
                 unlisted(number.map_err(NotStarted::for_now)?)
             }
             Some(user) => {
@@ -131,13 +131,13 @@ impl Accounts {
     }
 
     /// Returns the user that [`Self::of`] gives a replica, if services have users of their own here.
-    pub(crate) fn user_of(&self, service: &ServiceName, unit: &Unit, namespace: Option<&Name>) -> Option<u32> {
+    pub(crate) fn user_of(&self, service: &ServiceName, unit: &Unit) -> Option<u32> {
         let passwd = matches!(self.users, ServiceUsers::Own { .. }).then(Passwd::read)?;
         match &unit.user {
             Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
             None => {
                 let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-                numbers.of(&owner(service, unit, namespace), service, &passwd).ok()
+                numbers.of(service, &passwd).ok()
             }
         }
     }
@@ -198,7 +198,7 @@ pub(crate) struct ClosedFolder(PathBuf);
 
 /// True if `number` is in the range for services' own users.
 pub(crate) fn is_own(number: u32) -> bool {
-    NUMBERS.contains(&number)
+    SERVICE_UIDS.contains(&number)
 }
 
 fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
@@ -212,16 +212,15 @@ fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
 fn is_user_of(allowed: &Privilege, account: &Account, passwd: &Passwd) -> bool {
     let Some(user) = user_of(allowed) else { return false };
     let number = user.number().or_else(|| passwd.find(user).map(|found| found.uid));
-    number == Some(account.uid) && !NUMBERS.contains(&account.uid)
+    number == Some(account.uid) && !SERVICE_UIDS.contains(&account.uid)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
-    use icefield_spec::{Bytes, Cpu, Run, Volume};
+    use icefield_spec::{Bytes, Cpu, Run};
 
     use super::*;
 
@@ -237,7 +236,7 @@ mod tests {
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
         unit.user = user.map(|user| user.parse().unwrap());
         let accounts = Accounts::open(users, &Home::new(folder.path()));
-        accounts.of(&"web".parse().unwrap(), &unit, None, Path::new("/work"), &folder.path().join("names"))
+        accounts.of(&"web".parse().unwrap(), &unit, Path::new("/work"), &folder.path().join("names"))
     }
 
     fn own(allowed: &[&str]) -> ServiceUsers {
@@ -255,7 +254,7 @@ mod tests {
     #[test]
     fn a_service_has_a_user_of_its_own_unless_it_names_one_that_is_allowed() {
         let account_of_its_own = account(own(&["root"]), None).unwrap().unwrap();
-        assert!(NUMBERS.contains(&account_of_its_own.uid) && account_of_its_own.name == "web");
+        assert!(SERVICE_UIDS.contains(&account_of_its_own.uid) && account_of_its_own.name == "web");
         assert!(account(own(&["root"]), Some("0")).unwrap().unwrap().is_root());
         assert_eq!(account(own(&["1234"]), Some("1234")).unwrap().unwrap().gid, 1234);
         let refused = account(own(&["1234"]), Some("root")).unwrap_err();
@@ -265,21 +264,15 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_not_the_user_whose_volumes_one_of_its_name_has_left() {
-        let folder = tempfile::tempdir().unwrap();
-        let accounts = Accounts::open(own(&[]), &Home::new(folder.path()));
-        let run = Run::Exec { command: vec!["true".into()] };
-        let plain = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
-        let mut tied = plain.clone();
-        tied.volumes.insert("data".parse().unwrap(), Volume::default());
-        let (service, bank, shop) = ("vault".parse().unwrap(), "bank".parse().unwrap(), "shop".parse().unwrap());
-        let of = |unit: &Unit, namespace: Option<&Name>| {
-            let account = accounts.of(&service, unit, namespace, Path::new("/work"), &folder.path().join("names"));
-            account.unwrap().unwrap().uid
-        };
-        let all = [of(&tied, Some(&bank)), of(&tied, Some(&shop)), of(&tied, None), of(&plain, None)];
-        assert_eq!(BTreeSet::from(all).len(), all.len(), "{all:?}");
-        assert_eq!(of(&tied, Some(&bank)), all[0]);
+    fn services_of_one_name_in_two_namespaces_have_different_users() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(directory.path(), std::os::unix::fs::PermissionsExt::from_mode(0o711)).unwrap();
+        let accounts = Accounts::open(own(&[]), &Home::new(directory.path()));
+        let unit = Unit::new(Run::Exec { command: vec!["run".into()] }, Cpu::from_millis(1), Bytes::new(1));
+        let user = |service: &str| accounts.user_of(&service.parse().unwrap(), &unit).unwrap();
+        let users = ["bank/db", "shop/db", "db"].map(user);
+        assert_eq!(std::collections::BTreeSet::from(users).len(), 3);
+        assert_eq!(user("bank/db"), users[0]);
     }
 
     #[test]

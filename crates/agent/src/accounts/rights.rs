@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use icefield_spec::{Privilege, ProcessSettings, SystemGroup};
 
 use super::Account;
-use super::numbers::NUMBERS;
+use super::numbers::SERVICE_UIDS;
 use super::passwd::Passwd;
 use crate::driver::NotStarted;
 
@@ -55,7 +55,7 @@ pub(super) fn groups(allowed: &[Privilege], passwd: &Passwd) -> BTreeSet<u32> {
         Privilege::Group(group) => passwd.group(group).into_iter().collect(),
         Privilege::Capability(_) => Vec::new(),
     };
-    allowed.iter().flat_map(of).filter(|number| !NUMBERS.contains(number)).collect()
+    allowed.iter().flat_map(of).filter(|number| !SERVICE_UIDS.contains(number)).collect()
 }
 
 fn refusal(privilege: &Privilege) -> NotStarted {

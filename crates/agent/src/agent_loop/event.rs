@@ -1,16 +1,21 @@
+use std::io;
+
 use icefield_api::{NodeSecrets, VolumeCopy};
 use icefield_client::TracedGeneration;
 use icefield_plan::ReplicaId;
 use icefield_spec::Health;
 
-use super::RenderedFiles;
 use super::preparations::PreparedUnit;
+use super::server_link::ServerLink;
+use super::{AgentLoop, RenderedFiles};
 use crate::closures::FetchedClosure;
-use crate::core::CheckResult;
+use crate::core::{CheckKind, CheckResult};
+use crate::host::FirewallState;
 use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
 use crate::replica::NumberedRunEvent;
 use crate::servers::AnsweredHeartbeat;
+use crate::volumes::Scan;
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(crate) enum AgentEvent {
@@ -26,14 +31,20 @@ pub(crate) enum AgentEvent {
     GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
-    /// A replica must not run for now, or may run again.
-    HoldsChanged,
-    /// Volumes that are copied from another node have progressed.
-    VolumesCopied(VolumeCopy),
+    /// A request has changed volumes, or which replicas must not run for now.
+    VolumesChanged,
+    /// The volumes on the disk were prepared and listed.
+    VolumesScanned(io::Result<Scan>),
+    /// The copy of a volume from another node has progressed.
+    VolumeCopied(VolumeCopy),
     /// A closure was fetched, or could not be.
     ClosureFetched(FetchedClosure),
     /// A driver has prepared a unit, or could not.
     UnitPrepared(PreparedUnit),
+    /// The firewall has other rules, or cannot be written.
+    FirewallChanged(FirewallState),
+    /// The reason why the agent is not the machine's name server; `None` if it is again.
+    ResolvConfChanged(Option<String>),
     /// The mesh has progressed.
     MeshChanged(MeshState),
     /// Output was sent to a log sink, or could not be.
@@ -44,6 +55,55 @@ pub(crate) enum AgentEvent {
 pub(crate) struct CheckedRun {
     pub(super) id: ReplicaId,
     pub(super) run: u64,
+    pub(super) kind: CheckKind,
     pub(super) result: CheckResult,
     pub(super) health: Health,
+}
+
+impl AgentLoop {
+    pub(super) fn on_event(&mut self, event: AgentEvent, link: &ServerLink) {
+        match event {
+            AgentEvent::Run(event) => {
+                self.on_run_event(event);
+                self.update_mesh();
+            }
+            AgentEvent::FirewallChanged(state) => self.on_firewall_changed(state),
+            AgentEvent::ResolvConfChanged(problem) => self.resolv_conf_problem = problem,
+            AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
+            AgentEvent::HealthChecked(check) => self.on_check_result(check),
+            AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
+            AgentEvent::HeartbeatAnswered(heartbeat) => self.on_heartbeat_answered(heartbeat, link),
+            AgentEvent::GenerationOffered(offered) => {
+                let (generation, spans) = *offered;
+                self.meter.facts().set_spans(spans);
+                self.on_generation_offered(generation, link);
+            }
+            AgentEvent::SecretsReceived(secrets) => {
+                self.requirements.secrets.add(secrets);
+                self.request_missing();
+                self.update_log_sinks();
+                self.schedule_file_check();
+            }
+            // The loop looks at the holds after each event.
+            AgentEvent::VolumesChanged => self.volume_scans.request(),
+            AgentEvent::VolumesScanned(scan) => self.on_volumes_scanned(scan),
+            AgentEvent::VolumeCopied(copy) => {
+                self.copies.record(copy);
+                self.volume_scans.request();
+            }
+            AgentEvent::ClosureFetched(closure) => {
+                self.meter.facts().note_fetch(closure.result.is_err());
+                self.requirements.closures.record(closure);
+                self.request_missing();
+                // The plan may have changed while it was fetched.
+                self.release_closures();
+            }
+            AgentEvent::UnitPrepared(unit) => {
+                self.requirements.preparations.record(unit);
+                self.release_closures();
+                self.request_missing();
+            }
+            AgentEvent::LogSinkReported(report) => self.log_sinks.on_report(report),
+        }
+    }
 }

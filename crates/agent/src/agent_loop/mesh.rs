@@ -114,7 +114,7 @@ impl AgentLoop {
     }
 
     fn user_of(&self, plan: &NodePlan, id: &ReplicaId) -> Option<u32> {
-        self.launcher.accounts.user_of(&id.service, &plan.unit(id)?.unit, plan.replicas.get(id)?.volumes.as_ref())
+        self.launcher.accounts.user_of(&id.service, &plan.unit(id)?.unit)
     }
 
     fn listeners(&self, plan: &NodePlan, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {

@@ -3,6 +3,7 @@
 mod ending;
 mod event;
 mod files;
+mod firewall;
 mod foreign_ports;
 mod log_sinks;
 mod memory;
@@ -31,6 +32,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::event::AgentEvent;
 use self::event::CheckedRun;
+use self::firewall::NodeFirewall;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{MemoryChecks, watch_memory};
 use self::mesh::NodeMesh;
@@ -41,6 +43,7 @@ pub(crate) use self::server_link::Listeners;
 use self::server_link::ServerLink;
 use self::system::NodeSystem;
 use self::tasks::Tasks;
+use self::volumes::VolumeScans;
 use crate::AgentConfig;
 use crate::activation::Activation;
 use crate::core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
@@ -55,7 +58,7 @@ use crate::servers::AnsweredHeartbeat;
 use crate::shutdown::{Shutdown, machine_stops};
 use crate::systemd::Drift;
 use crate::time::{Alarm, Uptime, since_1970};
-use crate::volumes::{Copies, VolumeHolds};
+use crate::volumes::{Copies, VolumeHolds, VolumeStore};
 
 /// The agent's main loop.
 pub(crate) struct AgentLoop {
@@ -77,7 +80,10 @@ pub(crate) struct AgentLoop {
     log_sinks: LogSinks,
     system: NodeSystem,
     mesh: NodeMesh,
+    firewall: Option<NodeFirewall>,
+    resolv_conf_problem: Option<String>,
     holds: VolumeHolds,
+    volume_scans: VolumeScans,
     copies: Copies,
     meter: Arc<Meter>,
     clock: Option<ClockMonitor>,
@@ -112,6 +118,7 @@ impl AgentLoop {
         }
         let (sender, events) = mpsc::unbounded_channel();
         let context = log_sinks::context(&config);
+        let store = VolumeStore::new(launcher.home.clone());
         Self {
             generation,
             state: NodeState::new(config.timings.clone()),
@@ -127,8 +134,11 @@ impl AgentLoop {
             log_sinks: LogSinks::new(launcher.home.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
             mesh: NodeMesh::open(&launcher.home),
-            holds: VolumeHolds::new(sender.clone()),
-            copies: Copies::new(&launcher.home, config.security.clone(), sender.clone()),
+            firewall: config.host.firewall.then(NodeFirewall::default),
+            resolv_conf_problem: None,
+            volume_scans: VolumeScans::new(&store),
+            holds: VolumeHolds::new(store.clone(), sender.clone()),
+            copies: Copies::new(store, config.security.clone(), sender.clone()),
             meter: Arc::new(meter),
             clock,
             discovery,
@@ -221,6 +231,11 @@ impl AgentLoop {
             if self.generation.check(self.now()) {
                 self.apply_generation();
             }
+            self.scan_volumes();
+            let now = self.now();
+            if self.requirements.next_collection.take_if(|due| *due <= now).is_some() {
+                self.release_closures();
+            }
             self.update_files();
             self.update_sizes();
             self.check_units();
@@ -230,45 +245,6 @@ impl AgentLoop {
             self.publish_state(link);
         }
         Some(Shutdown::Stop)
-    }
-
-    fn on_event(&mut self, event: AgentEvent, link: &ServerLink) {
-        match event {
-            AgentEvent::Run(event) => {
-                self.on_run_event(event);
-                self.update_mesh();
-            }
-            AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
-            AgentEvent::HealthChecked(check) => self.on_check_result(check),
-            AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
-            AgentEvent::HeartbeatAnswered(heartbeat) => self.on_heartbeat_answered(heartbeat, link),
-            AgentEvent::GenerationOffered(offered) => {
-                let (generation, spans) = *offered;
-                self.meter.facts().set_spans(spans);
-                self.on_generation_offered(generation, link);
-            }
-            AgentEvent::SecretsReceived(secrets) => {
-                self.requirements.secrets.add(secrets);
-                self.request_missing();
-                self.update_log_sinks();
-                self.schedule_file_check();
-            }
-            // The loop looks at the holds after each event.
-            AgentEvent::HoldsChanged => {}
-            AgentEvent::VolumesCopied(copy) => self.copies.record(copy),
-            AgentEvent::ClosureFetched(closure) => {
-                self.meter.facts().note_fetch(closure.result.is_err());
-                self.requirements.closures.record(closure);
-                self.request_missing();
-                // The plan may have changed while it was fetched.
-                self.release_closures();
-            }
-            AgentEvent::UnitPrepared(unit) => {
-                self.requirements.preparations.record(unit);
-                self.request_missing();
-            }
-            AgentEvent::LogSinkReported(report) => self.log_sinks.on_report(report),
-        }
     }
 
     fn on_heartbeat_answered(&mut self, AnsweredHeartbeat { reply, sent }: AnsweredHeartbeat, link: &ServerLink) {
@@ -308,6 +284,7 @@ impl AgentLoop {
             self.meter.facts().follow(plan, &self.launcher.home, &self.state);
         }
         self.sizes.schedule(self.now());
+        self.volume_scans.request();
         self.request_missing();
         self.update_log_sinks();
         // Routes and the addresses of the mesh change while replicas run.
@@ -356,6 +333,8 @@ impl AgentLoop {
             self.foreign_ports.next(),
             self.sizes.next(),
             self.ended_logs.next(),
+            self.volume_scans.next(),
+            self.requirements.next_collection,
         ];
         times.into_iter().flatten().min()
     }
@@ -369,7 +348,7 @@ impl AgentLoop {
             }
             Action::Stop { id } => self.runs.terminate(&id),
             Action::Kill { id } => self.runs.kill(&id),
-            Action::Probe { id, health } => self.runs.check_health(&id, health, &mut self.tasks),
+            Action::Probe { id, kind, health } => self.runs.check_health(&id, kind, health, &mut self.tasks),
             Action::Remove { id } => {
                 let run = self.runs.remove(&id);
                 // The folder of a job's attempt stays.

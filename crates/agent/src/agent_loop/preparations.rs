@@ -85,6 +85,11 @@ impl Preparations {
         Some(state.last_error.clone().unwrap_or_else(|| "waits for its image, which is being unpacked".into()))
     }
 
+    /// Returns the last error of each unit that could not be prepared.
+    pub(super) fn errors(&self) -> impl Iterator<Item = String> {
+        self.units.values().filter_map(|state| state.last_error.clone())
+    }
+
     /// Has the drivers delete what they have made of packages that are gone.
     pub(super) fn tidy(&self, drivers: &Arc<Drivers>) {
         let (turn, drivers) = (Arc::clone(&self.turn), Arc::clone(drivers));

@@ -39,6 +39,9 @@ impl AgentLoop {
         if !plan.replicas.get(id).is_some_and(|wanted| incarnation.is_of(plan, wanted)) {
             return Err(NotStarted::for_now("the plan has changed while its files were made"));
         }
+        if let Some((replica, planned)) = plan.replicas.get(id).zip(plan.unit(id)) {
+            self.check_volumes(&planned.unit, replica)?;
+        }
         let parameters =
             self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
         let order = self.launcher.prepare(plan, id, incarnation, (&self.requirements.secrets, files), parameters)?;
@@ -87,6 +90,8 @@ impl AgentLoop {
                 self.schedule_file_check();
                 self.state.set_message(&id, self.message_about(&id));
                 self.state.on_event(&id, Event::Started { pid }, now);
+                // If an earlier agent began this run, the firewall has taken its ports for another program's.
+                self.request_firewall();
                 // The closure of the previous run may not be needed any more.
                 self.release_closures();
             }
@@ -104,7 +109,7 @@ impl AgentLoop {
                 if matches!(outcome, Outcome::TookPort { .. }) {
                     self.state.hold_back(&id, now + self.config.timings.after_theft);
                 }
-                // Another replica may wait for its volumes.
+                // Another replica may wait for its volumes or ports.
                 self.request_missing();
                 self.update_log_sinks();
             }
@@ -113,16 +118,16 @@ impl AgentLoop {
 
     /// Handles an event if it is only a further good check of a healthy replica, and returns the time of the next check then.
     pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
-        let AgentEvent::HealthChecked(CheckedRun { id, run, result: CheckResult::Passed, health }) = event else {
+        let AgentEvent::HealthChecked(CheckedRun { id, run, kind, result: CheckResult::Passed, health }) = event else {
             return None;
         };
         self.runs.get_numbered(id, *run)?;
-        Some(self.beginning + self.state.pass_again(id, health, self.now())?)
+        Some(self.beginning + self.state.pass_again(id, *kind, health, self.now())?)
     }
 
-    pub(super) fn on_check_result(&mut self, CheckedRun { id, run, result, health }: CheckedRun) {
+    pub(super) fn on_check_result(&mut self, CheckedRun { id, run, kind, result, health }: CheckedRun) {
         if self.runs.get_numbered(&id, run).is_some() {
-            self.state.on_event(&id, Event::Checked { result, health }, self.now());
+            self.state.on_event(&id, Event::Checked { kind, result, health }, self.now());
         }
     }
 

@@ -31,6 +31,7 @@ impl AgentLoop {
             foreign_ports: self.foreign_ports.current(self.now()),
             killed: self.sizes.killed(self.now()),
             ended_logs: self.ended_logs.replicas().to_vec(),
+            inventory: self.inventory(),
             copies: self.copies.report(),
             log_sinks: self.log_sinks.troubles(),
         });
@@ -58,6 +59,8 @@ impl AgentLoop {
         problems.extend(self.launcher.accounts.closed().map(ToString::to_string));
         problems.extend(self.without_activation());
         problems.extend(self.mesh_problem());
+        problems.extend(self.firewall.as_ref().and_then(|firewall| firewall.state.error()));
+        problems.extend(self.resolv_conf_problem.clone());
         problems.extend(self.requirements.closures.peer_problems());
         problems
     }

@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use icefield_nix::Nix;
 use icefield_plan::{NodePlan, ReplicaId};
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
 use tokio::sync::watch;
@@ -10,10 +12,14 @@ use super::AgentLoop;
 use super::preparations::Preparations;
 use super::server_link::set;
 use crate::closures::{Closures, planned_closures};
-use crate::data::Home;
+use crate::core::Moment;
+use crate::data::{Home, is_under_pressure};
 use crate::discovery::{EndpointFiles, used_services};
 use crate::mesh::MeshTargets;
 use crate::secrets::SecretStore;
+
+/// The time between two checks of the free space, while only past generations keep some closures.
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The things that replicas need before they can start: secrets, closures, unpacked images, and the endpoints of services.
 pub(super) struct Requirements {
@@ -21,6 +27,8 @@ pub(super) struct Requirements {
     pub(super) closures: Closures,
     pub(super) endpoints: EndpointFiles,
     pub(super) preparations: Preparations,
+    /// The time of the next check for disk pressure.
+    pub(super) next_collection: Option<Moment>,
     home: Home,
     /// The versions of secrets that are missing.
     pub(super) missing_secrets: watch::Sender<BTreeSet<SecretVersion>>,
@@ -34,10 +42,19 @@ impl Requirements {
             closures: Closures::new(home.closures(), home.packages()),
             endpoints: EndpointFiles::new(home.clone()),
             preparations: Preparations::default(),
+            next_collection: None,
             home: home.clone(),
             missing_secrets: watch::Sender::default(),
             missing_closures: watch::Sender::default(),
         }
+    }
+
+    /// Returns true if the disk is under pressure, or if a release did not fit.
+    fn lacks_space(&self) -> bool {
+        let is_low = is_under_pressure(self.home.root());
+        // Nix and Podman report their errors as text.
+        let mut errors = self.closures.errors().chain(self.preparations.errors());
+        is_low || errors.any(|error| error.to_lowercase().contains("no space left on device"))
     }
 
     /// Ensures that there are files with the endpoints of the services that `plan` uses, and of no others.
@@ -99,6 +116,8 @@ impl AgentLoop {
         let has_files = |unit: &Unit| closures.missing_reason(unit, &plan.system).is_none();
         preparations.request(plan, &self.launcher.drivers, has_files, &mut self.tasks);
         let mut waiting = self.requirements.request_missing(plan);
+        waiting.extend(self.request_firewall());
+        waiting.extend(self.runs.waiting_for_ports(plan));
         waiting.extend(self.waiting_for_volumes());
         for id in plan.replicas.keys().filter(|_| plan.mesh.is_some()) {
             if let Some(reason) = plan.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
@@ -115,12 +134,29 @@ impl AgentLoop {
         self.state.set_waiting(waiting);
     }
 
-    /// Releases the closures that belong to no kept generation and to no running program.
+    /// Releases the closures that belong to no kept generation and to no running program. Under disk pressure, those of past
+    /// generations go, too: the servers still have them.
     pub(super) fn release_closures(&mut self) {
         let Some(plan) = self.generation.plan() else { return };
         let mut wanted = planned_closures(plan);
-        wanted.extend(self.generation.past_closures().cloned());
-        if self.requirements.closures.release_others(&wanted, self.runs.programs()) {
+        let planned = wanted.len();
+        let lacks_space = self.requirements.lacks_space();
+        if !lacks_space {
+            wanted.extend(self.generation.past_closures().cloned());
+        }
+        self.requirements.next_collection = (wanted.len() > planned).then(|| self.now() + COLLECTION_INTERVAL);
+        let released = self.requirements.closures.release_others(&wanted, self.runs.programs());
+        // Under `icefield dev`, the store is the developer's.
+        if released.closures && lacks_space && self.config.security.keyring().is_some() {
+            let nix = self.config.nix.clone();
+            // Not on the runtime's threads, which would keep the agent from exiting.
+            std::thread::spawn(move || {
+                if let Err(error) = Nix::find(nix).and_then(|nix| nix.collect_garbage()) {
+                    tracing::warn!(%error, "cannot delete old releases from the Nix store");
+                }
+            });
+        }
+        if released.packages {
             let packages = self.launcher.home.packages();
             // A package may have many files. The agent need not wait, and whatever stays is deleted at the next start.
             spawn_blocking(move || packages.delete_taken_out());

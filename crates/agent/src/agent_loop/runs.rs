@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_api::TraceParent;
-use icefield_plan::ReplicaId;
+use icefield_plan::{NodePlan, ReplicaId};
 use icefield_spec::{Health, Probe, Revision};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, CheckedRun, Tasks};
-use crate::core::NodeState;
+use crate::core::{CheckKind, NodeState};
 use crate::data::ReplicaHome;
 use crate::driver::{NotStarted, driver_of};
 use crate::probe::{CheckedReplica, run_check};
@@ -69,8 +69,25 @@ impl Runs {
 
     /// True if a running replica has `port`.
     pub(super) fn use_port(&self, port: u16) -> bool {
-        let mut running = self.runs.values().filter(|run| run.process.is_some());
-        running.any(|run| run.order.incarnation.ports.values().any(|used| *used == port))
+        self.ports().any(|used| used == port)
+    }
+
+    /// Returns the ports of the running replicas.
+    pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
+        let running = self.runs.values().filter(|run| run.process.is_some());
+        running.flat_map(|run| run.order.incarnation.ports.values().copied())
+    }
+
+    /// Returns the replicas of `plan` with a port that a replica outside it still has, each with the reason to wait.
+    pub(super) fn waiting_for_ports(&self, plan: &NodePlan) -> BTreeMap<ReplicaId, String> {
+        let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !plan.replicas.contains_key(id));
+        let holders: BTreeMap<u16, &ReplicaId> =
+            stopping.flat_map(|(id, run)| run.order.incarnation.ports.values().map(move |port| (*port, id))).collect();
+        let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
+            let (port, holder) = replica.ports.values().find_map(|port| holders.get_key_value(port))?;
+            Some((id.clone(), format!("waits for port {port}, until {holder} has stopped")))
+        });
+        waiting.collect()
     }
 
     /// Returns the files of all programs, and the folders that they start in.
@@ -200,7 +217,7 @@ impl Runs {
     }
 
     /// Starts a health check of a replica.
-    pub(super) fn check_health(&self, id: &ReplicaId, health: Health, tasks: &mut Tasks) {
+    pub(super) fn check_health(&self, id: &ReplicaId, kind: CheckKind, health: Health, tasks: &mut Tasks) {
         let Some(run) = self.runs.get(id) else { return };
         let order = &run.order;
         let mut replica = CheckedReplica::new(Arc::clone(order), Arc::clone(&self.authorities));
@@ -215,7 +232,7 @@ impl Runs {
         let id = id.clone();
         tasks.spawn(async move {
             let result = run_check(&health, &replica).await;
-            AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, result, health })
+            AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
         });
     }
 

@@ -17,6 +17,7 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
+use crate::host::{FirewallKeeper, keep_registered};
 use crate::mesh::MeshKeeper;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::process::boot_id;
@@ -157,6 +158,7 @@ impl AgentLoop {
             link.tasks.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
         link.tasks.spawn(self.mesh_keeper(&servers).run(events.clone()));
+        self.manage_host(&servers, &mut link.tasks);
         link.tasks.spawn(self.closure_fetcher(exchange).run(events));
         link.tasks.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
         if let Some(listener) = metrics {
@@ -167,8 +169,9 @@ impl AgentLoop {
         }
         let sessions = session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone());
         let usage = usage::router(home.clone(), self.config.node.clone());
-        let sends = volumes::send::router(home.clone(), self.holds.clone());
+        let sends = volumes::routes::for_nodes(self.holds.clone());
         let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);
+        let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
         link.tasks.spawn(serve(
             listener,
@@ -178,6 +181,23 @@ impl AgentLoop {
             (router, sends),
         ));
         link
+    }
+
+    /// Starts the tasks that change the machine's own configuration.
+    fn manage_host(&self, servers: &Servers, tasks: &mut JoinSet<()>) {
+        if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
+            tasks.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
+        }
+        if let Some(firewall) = &self.firewall {
+            let keeper = FirewallKeeper {
+                servers: servers.clone(),
+                node: self.config.node.clone(),
+                drivers: Arc::clone(&self.launcher.drivers),
+                peers_file: self.launcher.home.peers(),
+                ports: firewall.ports.subscribe(),
+            };
+            tasks.spawn(keeper.run(self.tasks.events()));
+        }
     }
 
     fn heartbeats(

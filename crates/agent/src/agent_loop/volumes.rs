@@ -1,55 +1,156 @@
-//! The part of the agent's loop that stops replicas while their volumes are copied or replaced.
+//! The part of the agent's loop that compares the volumes on disk with the plan, and keeps replicas from running without theirs.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
+use icefield_plan::{NodePlan, PlannedReplica, PlannedVolume, ReplicaId};
+use icefield_spec::{Name, Unit};
+use tokio::task::spawn_blocking;
 
-use super::AgentLoop;
-use crate::core::Incarnation;
-use crate::data::volume_lock;
-use crate::volumes::{NodeVolumes, ReplicaVolumes, SentVolumes};
+use super::{AgentEvent, AgentLoop};
+use crate::core::Moment;
+use crate::driver::NotStarted;
+use crate::volumes::{NodeVolumes, ReplicaVolumes, Scan, SentVolume, VolumeStore, WantedVolume};
+
+/// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The agent's knowledge of the volumes on its disk.
+pub(super) struct VolumeScans {
+    last: io::Result<Scan>,
+    /// The time of the next scan; `None` if nothing calls for one.
+    due: Option<Moment>,
+    is_running: bool,
+}
+
+impl VolumeScans {
+    /// Scans the disk for the first time, so that the first heartbeat has the volumes.
+    pub(super) fn new(store: &VolumeStore) -> Self {
+        Self { last: store.sync(&[]), due: None, is_running: false }
+    }
+
+    /// Asks for a scan as soon as possible.
+    pub(super) const fn request(&mut self) {
+        self.due = Some(Moment::ZERO);
+    }
+
+    /// Returns the time at which a scan must begin.
+    pub(super) const fn next(&self) -> Option<Moment> {
+        if self.is_running { None } else { self.due }
+    }
+}
 
 impl AgentLoop {
+    /// Begins a scan if one is due. It runs on another thread, because a disk may hang.
+    pub(super) fn scan_volumes(&mut self) {
+        if self.volume_scans.next().is_none_or(|due| due > self.now()) {
+            return;
+        }
+        self.volume_scans.due = None;
+        self.volume_scans.is_running = true;
+        let wanted = self.generation.plan().map(wanted_volumes).unwrap_or_default();
+        let store = self.holds.store().clone();
+        self.tasks.spawn(async move {
+            let scan = spawn_blocking(move || store.sync(&wanted)).await;
+            AgentEvent::VolumesScanned(scan.map_err(io::Error::other).flatten())
+        });
+    }
+
+    pub(super) fn on_volumes_scanned(&mut self, scan: io::Result<Scan>) {
+        let is_planned = self.generation.plan().is_some_and(|plan| !wanted_volumes(plan).is_empty());
+        if is_planned || !scan.as_ref().is_ok_and(|scan| scan.volumes.is_empty()) {
+            let due = self.now() + SCAN_INTERVAL;
+            self.volume_scans.due.get_or_insert(due);
+        }
+        self.volume_scans.last = scan;
+        self.volume_scans.is_running = false;
+        self.request_missing();
+    }
+
+    /// Returns the report of the volumes; `None` if the disk cannot be read.
+    pub(super) fn inventory(&self) -> Option<VolumeInventory> {
+        let scan = self.volume_scans.last.as_ref().ok()?;
+        Some(VolumeInventory::new(scan.volumes.clone(), self.generation.plan()))
+    }
+
     /// Finds out which replicas must not run for now.
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
-        let sends = self.generation.plan().into_iter().flat_map(|plan| &plan.sends);
-        held.extend(sends.map(|(id, sent)| (id.clone(), format!("waits until its volumes are copied to {}", sent.to))));
+        for send in self.generation.plan().into_iter().flat_map(|plan| plan.sends.values()) {
+            held.insert(send.replica.clone(), format!("waits until its volumes are copied to {}", send.to));
+        }
         self.state.set_held(held);
     }
 
-    /// Tells those who copy volumes which ones are here, and whether their replicas have ended.
+    /// Tells those who copy volumes which ones are here, and whether their replicas have exited.
     pub(super) fn publish_volumes(&self) {
         let Some(plan) = self.generation.plan() else { return self.holds.set_volumes(NodeVolumes::default()) };
-        let sends = plan.sends.iter().map(|(id, sent)| {
-            (sent.folder.clone(), SentVolumes { to: sent.to.clone(), is_still: self.state.is_still(id) })
+        let sends = plan
+            .sends
+            .iter()
+            .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_still: self.state.is_still(&send.replica) }));
+        let is_service = |id: &ReplicaId| plan.unit(id).is_some_and(|planned| !planned.unit.once);
+        let with_volumes = plan.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
+        let replicas = with_volumes.map(|(id, replica)| {
+            (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_still: self.state.is_still(id) })
         });
-        let replicas = plan.replicas.keys().filter_map(|id| Some((id.clone(), self.replica_volumes(plan, id)?)));
         self.holds.set_volumes(NodeVolumes { replicas: replicas.collect(), sends: sends.collect() });
     }
 
-    /// Returns the volumes that a replica has on the node's disk; `None` if it has none.
-    fn replica_volumes(&self, plan: &NodePlan, id: &ReplicaId) -> Option<ReplicaVolumes> {
-        let replica = plan.replicas.get(id)?;
-        let unit = &plan.unit(id)?.unit;
-        let own = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
-        let names: Vec<String> = own.map(|(name, _)| name.to_string()).collect();
-        let folder = self.launcher.home.volumes_used(id, unit.once, &Incarnation::of(plan, replica));
-        (!names.is_empty() && !unit.once).then(|| ReplicaVolumes { folder, names, is_still: self.state.is_still(id) })
-    }
-
-    /// Returns the replicas that cannot start yet because the former owner of their volumes still runs, each with the reason.
+    /// Returns the replicas that cannot start on their volumes yet, each with the reason.
     pub(super) fn waiting_for_volumes(&self) -> BTreeMap<ReplicaId, String> {
         let Some(plan) = self.generation.plan() else { return BTreeMap::new() };
-        let wait = |id: &ReplicaId| {
-            let replica = plan.replicas.get(id)?;
-            let unit = &plan.unit(id)?.unit;
-            let folder = replica.folder.as_ref().filter(|_| unit.is_tied())?;
-            let lock = volume_lock(&self.launcher.home.volume_folder(folder));
-            let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
-            let (other, _) = others.find(|(_, run)| run.order.lock.as_ref() == Some(&lock))?;
-            Some((id.clone(), format!("waits for the end of {other}, whose volumes it takes over")))
+        let wait = |(id, replica): (&ReplicaId, &PlannedReplica)| {
+            let mut keys = plan.unit(id).into_iter().flat_map(|planned| planned.unit.local_volumes());
+            Some((id.clone(), keys.find_map(|key| self.volume_wait(id, key, replica.volumes.get(key)))?))
         };
-        plan.replicas.keys().filter_map(wait).collect()
+        plan.replicas.iter().filter_map(wait).collect()
     }
+
+    fn volume_wait(&self, id: &ReplicaId, key: &Name, planned: Option<&PlannedVolume>) -> Option<String> {
+        let waits = |reason: &dyn std::fmt::Display| Some(format!("waits for its volume {key:?}: {reason}"));
+        let Some(planned) = planned else { return waits(&"the servers have assigned none") };
+        let scan = match &self.volume_scans.last {
+            Ok(scan) => scan,
+            Err(error) => return waits(&format_args!("cannot read the node's volumes: {error}")),
+        };
+        if let Some(fault) = VolumeFault::of(planned, scan.volumes.get(&planned.id)) {
+            return waits(&fault);
+        }
+        if planned.preparation.is_some() {
+            return scan.errors.get(&planned.id).map_or_else(|| waits(&"it is being prepared"), |error| waits(error));
+        }
+        let lock = self.launcher.home.volume(planned.id).lock();
+        let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
+        let (other, _) = others.find(|(_, run)| run.order.locks.contains(&lock))?;
+        waits(&format_args!("{other} still uses it"))
+    }
+
+    /// Checks the volumes of a replica just before its start. The last scan is some seconds old.
+    ///
+    /// # Errors
+    /// The disk does not have the planned copy of one.
+    pub(super) fn check_volumes(&self, unit: &Unit, replica: &PlannedReplica) -> Result<(), NotStarted> {
+        for key in unit.local_volumes() {
+            let ready = replica.volumes.get(key).filter(|planned| planned.preparation.is_none());
+            let planned = ready.ok_or_else(|| NotStarted::for_now(format!("its volume {key:?} is not ready")))?;
+            if let Some(fault) = VolumeFault::of(planned, self.holds.store().inspect(planned.id).as_ref()) {
+                return Err(NotStarted::for_now(format!("its volume {key:?} is unavailable: {fault}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn wanted_volumes(plan: &NodePlan) -> Vec<WantedVolume> {
+    let mut wanted = Vec::new();
+    for (id, replica) in &plan.replicas {
+        for (key, planned) in &replica.volumes {
+            let owner = VolumeOwner::of(id, plan.unit(id).is_some_and(|planned| planned.unit.once));
+            wanted.push(WantedVolume { planned: planned.clone(), owner, key: key.clone() });
+        }
+    }
+    wanted
 }

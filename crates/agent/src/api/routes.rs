@@ -2,22 +2,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use icefield_api::{ErrorBody, ErrorCode, PastGeneration, VolumeSize};
-use icefield_archive::size_of;
-use icefield_plan::VolumeFolder;
-use icefield_spec::Bytes;
-use rustix::fs::statvfs;
+use icefield_api::{ErrorBody, ErrorCode, PastGeneration};
 
 use super::log_route::logs;
 use crate::SystemConfig;
 use crate::activation::closure;
 use crate::data::Home;
 use crate::generation::past;
-use crate::volumes::{MEASURING, removal};
 
 /// Returns the routes of the agent's own API.
 pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
@@ -26,7 +21,6 @@ pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
         .route("/healthz", get(async || "ok\n"))
         .route("/v1/reach", get(try_handshake))
         .route("/v1/replicas/{service}/{index}/logs", get(logs))
-        .route("/v1/volume-folders/{folder}", get(volume_size).delete(remove_folder))
         .route(
             "/v1/generations/{number}",
             get(async move |Path(number): Path<String>| generation(source, number).await),
@@ -34,10 +28,12 @@ pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
         .fallback(async || {
             error_response(
                 ErrorCode::NotFound,
-                "an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volume-folders/NAME and /v1/generations/NUMBER",
+                "an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volumes/ID and /v1/generations/NUMBER",
             )
         })
-        .method_not_allowed_fallback(async || error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes"))
+        .method_not_allowed_fallback(async || {
+            error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes")
+        })
         .with_state(home)
 }
 
@@ -79,33 +75,6 @@ async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String
         _ => None,
     };
     Json(PastGeneration { schema: icefield_api::SCHEMA, generation, closure }).into_response()
-}
-
-/// Removes the volumes in a folder that is named.
-async fn remove_folder(State(home): State<Home>, Path(folder): Path<VolumeFolder>) -> Response {
-    let folder = home.volume_folder(&folder);
-    let remove = move || removal::remove(&home, folder);
-    match tokio::task::spawn_blocking(remove).await {
-        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
-        Ok(Err(error)) => error_response(ErrorCode::Conflict, error.to_string()),
-        Err(error) => error_response(ErrorCode::Internal, error.to_string()),
-    }
-}
-
-/// Returns the size of the volumes in a folder, which is 0 if there are none, and the free space on the disk.
-async fn volume_size(State(home): State<Home>, Path(folder): Path<VolumeFolder>) -> Response {
-    let measure = move || {
-        let disk = statvfs(home.root())?;
-        let volumes = home.volumes();
-        let folder = folder.as_str();
-        let size = if volumes.join(folder).exists() { size_of(&volumes, &[folder], MEASURING)? } else { 0 };
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Ok::<_, std::io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(free) })
-    };
-    match tokio::task::spawn_blocking(measure).await.map_err(std::io::Error::other).flatten() {
-        Ok(size) => Json(size).into_response(),
-        Err(error) => error_response(ErrorCode::Internal, format!("the volumes cannot be measured: {error}")),
-    }
 }
 
 pub(crate) fn error_response(code: ErrorCode, message: impl Into<String>) -> Response {

@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use super::known_servers::KnownServers;
 use super::routes::error_response;
 use crate::Security;
-use crate::volumes::send::RequestingNode;
+use crate::volumes::routes::RequestingNode;
 
 /// The limits for connections. Only servers and nodes of the cluster pass the handshake, and each request that they forward has its own connection.
 const LIMITS: Limits = Limits {

@@ -23,6 +23,15 @@ pub(crate) struct Closures {
     peer_problems: Vec<String>,
 }
 
+/// The kinds of things that were released, and still take space.
+#[derive(Debug, Default)]
+pub(crate) struct Released {
+    /// True if closures in the Nix store have lost their roots.
+    pub(crate) closures: bool,
+    /// True if the files of packages must be deleted.
+    pub(crate) packages: bool,
+}
+
 /// Returns the closures that `plan` needs.
 pub(crate) fn planned_closures(plan: &NodePlan) -> BTreeSet<StorePath> {
     plan.units.values().flat_map(|planned| planned.unit.run.paths_on(&plan.system)).cloned().collect()
@@ -51,6 +60,11 @@ impl Closures {
         })
     }
 
+    /// Returns the last error of each closure that is still missing.
+    pub(crate) fn errors(&self) -> impl Iterator<Item = String> {
+        self.failures.values().map(ToString::to_string)
+    }
+
     /// Returns messages about other nodes that sent invalid data. These matter even if all closures are there.
     pub(crate) fn peer_problems(&self) -> impl Iterator<Item = String> {
         self.peer_problems.iter().map(|problem| format!("another node was passed over: {problem}"))
@@ -73,33 +87,33 @@ impl Closures {
     }
 
     /// Releases all closures and packages except the `wanted` ones and those that contain one of `programs`, which are still
-    /// running. Returns true if there are packages whose files must be deleted.
+    /// running.
     pub(crate) fn release_others<'a>(
         &mut self,
         wanted: &BTreeSet<StorePath>,
         programs: impl Iterator<Item = &'a Path> + Clone,
-    ) -> bool {
+    ) -> Released {
         let is_needed = |name: &str| {
             let runs = || programs.clone().any(|program| program.iter().any(|part| *part == *name));
             wanted.iter().any(|path| path.base_name() == name) || runs()
         };
+        let mut released = Released::default();
         let links = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         for link in links {
             let Some(name) = link.file_name().to_str().map(str::to_owned).filter(|name| !is_needed(name)) else {
                 continue;
             };
-            let _ = fs::remove_file(link.path());
+            released.closures |= fs::remove_file(link.path()).is_ok();
             self.forget(&name);
         }
-        let mut any = false;
         for name in self.packages.names().into_iter().filter(|name| !is_needed(name)) {
             match self.packages.take_out(&name) {
-                Ok(()) => any = true,
+                Ok(()) => released.packages = true,
                 Err(error) => tracing::warn!(name, %error, "a package that nothing needs stays"),
             }
             self.forget(&name);
         }
-        any
+        released
     }
 
     fn forget(&mut self, name: &str) {

@@ -2,7 +2,7 @@ use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
 use icefield_spec::{Health, Unit};
 
 use super::replica::{Phase, Replica};
-use super::{Incarnation, Moment, NodeState, Timings};
+use super::{CheckKind, Incarnation, Moment, NodeState, Timings};
 
 /// A step that the agent must carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,8 +14,8 @@ pub(crate) enum Action {
     Stop { id: ReplicaId },
     /// Kill a process.
     Kill { id: ReplicaId },
-    /// Run the health check; [`super::Event::Checked`] must follow, if the process does not end first.
-    Probe { id: ReplicaId, health: Health },
+    /// Run a check; [`super::Event::Checked`] must follow, if the process does not end first.
+    Probe { id: ReplicaId, kind: CheckKind, health: Health },
     /// Delete what is left of a replica that is no longer planned.
     Remove { id: ReplicaId },
 }
@@ -83,7 +83,7 @@ pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment)
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
             let is_blocked = replica.is_down() && (waits || is_held || is_fenced);
             let due = due(replica, unit, wanted, &state.timings).filter(|_| !is_blocked);
-            next = [next, due].into_iter().flatten().min();
+            next = [next, due, replica.recover(now)].into_iter().flatten().min();
         }
         actions.extend(action);
     }
@@ -151,15 +151,14 @@ fn step(
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { health, .. }, _) if health.has_failed() => {
+        (Phase::Up { checks, .. }, _) if checks.liveness.has_failed() => {
             replica.stop(true, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { health, .. }, ReplicaTarget::This(_, _, unit)) => {
-            let is_due = health.advance(unit.health.as_ref(), timings, now);
+        (Phase::Up { checks, .. }, ReplicaTarget::This(_, _, unit)) => {
+            let due = checks.advance(unit, timings, now);
             replica.cancel_drain();
-            let health = unit.health.as_ref().filter(|_| is_due)?;
-            Some(Action::Probe { id: id.clone(), health: health.clone() })
+            due.map(|(kind, health)| Action::Probe { id: id.clone(), kind, health: health.clone() })
         }
         (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, unit)) if unit.once && has_begun => {
             replica.fail_unknown_job(Incarnation::of(plan, wanted));
@@ -188,7 +187,7 @@ fn due(replica: &Replica, unit: Option<&Unit>, wanted: NodeTarget<'_>, timings: 
         Phase::Starting { again } => *again,
         Phase::Ending { kill_at, .. } => Some(*kill_at),
         Phase::Up { .. } if replica.drained_at().is_some() => replica.drained_at(),
-        Phase::Up { health, .. } => health.due(unit?.health.as_ref(), timings),
+        Phase::Up { checks, .. } => checks.due(unit?, timings),
         Phase::Down { .. } if replica.is_done() => None,
         Phase::Down { due, .. } => due.filter(|_| matches!(wanted, NodeTarget::Plan(_))),
     }

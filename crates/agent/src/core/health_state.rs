@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use icefield_api::ReplicaState;
-use icefield_spec::Health;
+use icefield_spec::{Health, Unit};
 
 use super::{Moment, Timings};
 use crate::time::align_down;
@@ -14,7 +14,69 @@ pub(crate) enum CheckResult {
     Failed(String),
 }
 
-/// The health of one process, as its health checks tell.
+/// The purpose of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckKind {
+    /// Decides whether the replica gets traffic.
+    Readiness,
+    /// Decides whether the replica is restarted.
+    Liveness,
+}
+
+/// The readiness and the liveness of one process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Checks {
+    pub(super) readiness: HealthState,
+    pub(super) liveness: HealthState,
+}
+
+impl Checks {
+    /// Creates the checks of a process that has run for `ran_before` under earlier agents.
+    pub(super) fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
+        Self {
+            readiness: HealthState::new(now, ran_before, was_healthy),
+            // With its grace used up, a single failure would kill an adopted process that is alive but not ready.
+            liveness: HealthState::new(now, Duration::ZERO, was_healthy),
+        }
+    }
+
+    pub(super) const fn get_mut(&mut self, kind: CheckKind) -> &mut HealthState {
+        match kind {
+            CheckKind::Readiness => &mut self.readiness,
+            CheckKind::Liveness => &mut self.liveness,
+        }
+    }
+
+    /// Returns the time at which [`Self::advance`] has something to do.
+    pub(super) fn due(&self, unit: &Unit, timings: &Timings) -> Option<Moment> {
+        let liveness = unit.liveness.as_ref().and(self.liveness.next_check);
+        if !self.has_started(unit) {
+            return liveness;
+        }
+        liveness.into_iter().chain(self.readiness.due(unit.health.as_ref(), timings)).min()
+    }
+
+    /// Advances the time to `now`, and returns a check that must run now.
+    pub(super) fn advance<'a>(
+        &mut self,
+        unit: &'a Unit,
+        timings: &Timings,
+        now: Moment,
+    ) -> Option<(CheckKind, &'a Health)> {
+        if self.has_started(unit) && self.readiness.advance(unit.health.as_ref(), timings, now) {
+            return Some((CheckKind::Readiness, unit.health.as_ref()?));
+        }
+        let liveness = unit.liveness.as_ref()?;
+        self.liveness.advance(Some(liveness), timings, now).then_some((CheckKind::Liveness, liveness))
+    }
+
+    /// A process is not ready before its liveness check has passed once, or a rollout would accept one that is about to be killed.
+    const fn has_started(&self, unit: &Unit) -> bool {
+        unit.liveness.is_none() || self.liveness.was_healthy
+    }
+}
+
+/// The results of one check of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HealthState {
     /// The moment at which this agent started or adopted the process.
@@ -32,6 +94,7 @@ pub(super) struct HealthState {
     last_check: Moment,
     /// The message of the last check, if that failed.
     last_failure: Option<String>,
+    /// True after too many failures, or after the grace period, until the check passes.
     failed: bool,
 }
 
@@ -40,7 +103,7 @@ impl HealthState {
     /// since the start: a slow start costs few checks, and a fast one is noticed quickly.
     const FIRST_GAP: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-    pub(super) fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
+    fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
         Self {
             up_since: now,
             ran_before,
@@ -81,9 +144,8 @@ impl HealthState {
     }
 
     /// Returns the time of the next check. Without a health check, the time at which the process counts as healthy.
-    pub(super) fn due(&self, health: Option<&Health>, timings: &Timings) -> Option<Moment> {
+    fn due(&self, health: Option<&Health>, timings: &Timings) -> Option<Moment> {
         match health {
-            _ if self.failed => None,
             Some(_) => self.next_check,
             None if self.healthy_since.is_some() => None,
             None => Some((self.up_since + timings.healthy_after).saturating_sub(self.ran_before)),
@@ -91,7 +153,7 @@ impl HealthState {
     }
 
     /// Advances the time to `now`. Returns true if the health check must run now.
-    pub(super) fn advance(&mut self, health: Option<&Health>, timings: &Timings, now: Moment) -> bool {
+    fn advance(&mut self, health: Option<&Health>, timings: &Timings, now: Moment) -> bool {
         if self.due(health, timings).is_none_or(|due| due > now) {
             return false;
         }
@@ -104,38 +166,36 @@ impl HealthState {
         true
     }
 
-    /// True if the process has failed its health check for good, and must be ended.
     pub(super) const fn has_failed(&self) -> bool {
         self.failed
     }
 
-    /// Records the result of a check. For a failed one, it returns the state of the process in words, else an empty text.
-    pub(super) fn on_result(&mut self, result: CheckResult, health: &Health, now: Moment) -> String {
-        let state = match result {
-            CheckResult::Passed => {
-                self.set_healthy(now);
-                String::new()
-            }
+    /// Describes how the check has failed, if it has.
+    pub(super) fn failure(&self, health: &Health) -> Option<String> {
+        let message = self.message()?;
+        self.failed.then(|| match self.was_healthy {
+            true => format!("failed {} times in a row: {message}", self.failures),
+            false => format!("did not pass within {}: {message}", health.grace),
+        })
+    }
+
+    /// Records the result of a check.
+    pub(super) fn on_result(&mut self, result: CheckResult, health: &Health, now: Moment) {
+        match result {
+            CheckResult::Passed => self.set_healthy(now),
             CheckResult::Failed(message) => {
                 self.failures = self.failures.saturating_add(1);
-                let (failed, state) = if self.was_healthy {
-                    (
-                        self.failures >= health.threshold,
-                        format!("unhealthy: {message}, {} times in a row", self.failures),
-                    )
-                } else {
-                    (
-                        self.age(now) >= health.grace.duration(),
-                        format!("not healthy within {}: {message}", health.grace),
-                    )
+                self.failed = match self.was_healthy {
+                    true => self.failures >= health.threshold,
+                    false => self.age(now) >= health.grace.duration(),
                 };
-                self.failed = failed;
+                if self.failed {
+                    self.healthy_since = None;
+                }
                 self.last_failure = Some(message);
-                state
             }
-        };
+        }
         self.next_check = Some(self.next(health, now).max(now));
-        state
     }
 
     /// Records a good check of a process whose last one was good too, and returns the time of the next. Does nothing for any other.
@@ -157,7 +217,7 @@ impl HealthState {
 
     fn gap(&self, health: &Health, now: Moment) -> Duration {
         let interval = health.interval.duration();
-        if self.was_healthy {
+        if self.was_healthy || self.failed {
             return interval;
         }
         let (shortest, longest) = Self::FIRST_GAP;
@@ -168,6 +228,7 @@ impl HealthState {
         self.healthy_since.get_or_insert(now);
         self.was_healthy = true;
         self.failures = 0;
+        self.failed = false;
         self.last_failure = None;
     }
 }

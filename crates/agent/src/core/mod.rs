@@ -1,8 +1,10 @@
 //! Decides what to do next from the plan and the state of replicas. It uses no process, file or clock: callers pass the time in.
 
 mod backoff;
+mod crash_loop;
 mod decide;
 mod health_state;
+mod input;
 mod node_state;
 mod replica;
 #[cfg(test)]
@@ -11,15 +13,16 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use icefield_plan::{NodePlan, PlannedReplica, VolumeFolder};
+use icefield_plan::{NodePlan, PlannedReplica, VolumeId};
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
 pub use backoff::Timings;
 pub(crate) use decide::{Action, NodeTarget, decide};
-pub(crate) use health_state::CheckResult;
+pub(crate) use health_state::{CheckKind, CheckResult};
+pub(crate) use input::{Event, InitialState};
 pub(crate) use node_state::NodeState;
-pub(crate) use replica::{Event, InitialState, drain};
+pub(crate) use replica::drain;
 
 /// A point in time, as the duration since a fixed start.
 pub(crate) type Moment = Duration;
@@ -30,12 +33,9 @@ pub(crate) struct Incarnation {
     pub(crate) revision: Revision,
     pub(crate) ports: BTreeMap<Name, u16>,
     pub(crate) address: String,
-    /// The namespace whose volumes it uses, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) volumes: Option<Name>,
-    /// See [`PlannedReplica::folder`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) folder: Option<VolumeFolder>,
+    /// Its volumes on the node's disk, by key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) volumes: BTreeMap<Name, VolumeId>,
     /// See [`PlannedReplica::restart`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) restart: u64,
@@ -51,8 +51,7 @@ impl Incarnation {
             revision: replica.revision,
             ports: replica.ports.clone(),
             address: plan.address.clone(),
-            volumes: replica.volumes.clone(),
-            folder: replica.folder.clone(),
+            volumes: replica.volume_ids(),
             restart: replica.restart,
         }
     }
@@ -62,8 +61,7 @@ impl Incarnation {
         self.revision == replica.revision
             && self.ports == replica.ports
             && self.address == plan.address
-            && self.volumes == replica.volumes
-            && self.folder == replica.folder
+            && self.volumes == replica.volume_ids()
             && self.restart == replica.restart
     }
 }

@@ -5,7 +5,7 @@ use icefield_plan::ReplicaId;
 use icefield_spec::{Health, Millis, Revision};
 
 use super::replica::{Phase, Replica};
-use super::{Event, InitialState, Moment, Timings};
+use super::{CheckKind, Event, InitialState, Moment, Timings};
 
 /// The state of all replicas on this node, as the agent knows it.
 #[derive(Debug, Clone)]
@@ -110,9 +110,15 @@ impl NodeState {
 
     /// Applies a good health check if that changes nothing but the time of the next one, and returns this time. No decision and no
     /// report is needed then.
-    pub(crate) fn pass_again(&mut self, id: &ReplicaId, check: &Health, now: Moment) -> Option<Moment> {
+    pub(crate) fn pass_again(
+        &mut self,
+        id: &ReplicaId,
+        kind: CheckKind,
+        check: &Health,
+        now: Moment,
+    ) -> Option<Moment> {
         match &mut self.replicas.get_mut(id)?.phase {
-            Phase::Up { health, .. } => health.pass_again(check, now),
+            Phase::Up { checks, .. } => checks.get_mut(kind).pass_again(check, now),
             _ => None,
         }
     }
@@ -140,7 +146,8 @@ impl NodeState {
 
     /// True if all replicas are healthy or done. The mere passing of time then leads to nothing but health checks.
     pub(crate) fn is_steady(&self) -> bool {
-        self.replicas.values().all(|replica| replica.state() == ReplicaState::Healthy || replica.is_done())
+        let is_steady = |replica: &Replica| replica.state() == ReplicaState::Healthy && !replica.is_crash_looping();
+        self.replicas.values().all(|replica| is_steady(replica) || replica.is_done())
     }
 
     /// True if no replica has a process.
@@ -167,6 +174,7 @@ impl NodeState {
                 pid: replica.pid(),
                 since: Millis::default(),
                 restarts: replica.restarts,
+                crash_loop: replica.is_crash_looping(),
                 message: waits_for.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
                 memory_kills: 0,
                 exit: replica.exit(),

@@ -1,11 +1,12 @@
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
-use icefield_spec::{Health, Millis, RestartPolicy, Unit};
+use icefield_spec::{Millis, RestartPolicy, Unit};
 
 use super::backoff::Backoff;
-use super::health_state::{CheckResult, HealthState};
-use super::{Incarnation, Moment, Timings};
+use super::crash_loop::CrashLoop;
+use super::health_state::Checks;
+use super::{CheckKind, Event, Incarnation, InitialState, Moment, Timings};
 
 /// The state machine of one replica.
 ///
@@ -32,6 +33,7 @@ pub(super) struct Replica {
     /// The time to ask the process to end; `None` as long as the plan wants it.
     drained_at: Option<Moment>,
     backoff: Backoff,
+    crash_loop: CrashLoop,
     /// The restart policy of the incarnation; see [`Self::follow`].
     policy: RestartPolicy,
     /// The way in which the last process ended, or the reason why none could be started.
@@ -68,7 +70,7 @@ pub(super) enum Phase {
     },
     Up {
         pid: Option<u32>,
-        health: HealthState,
+        checks: Box<Checks>,
     },
     Ending {
         pid: Option<u32>,
@@ -77,43 +79,6 @@ pub(super) enum Phase {
         /// `None` if the process ends because it is no longer wanted. If it ends because it failed: true if it was healthy before.
         failed: Option<bool>,
     },
-}
-
-/// The state in which a starting agent finds a replica.
-#[derive(Debug, Clone)]
-pub(crate) enum InitialState {
-    /// The replica runs.
-    Running {
-        incarnation: Incarnation,
-        grace: Millis,
-        drain: Millis,
-        restarts: u32,
-        /// The number of failures in a row before this process.
-        failures: u32,
-        pid: Option<u32>,
-        ran_for: Duration,
-        was_healthy: bool,
-        once: bool,
-    },
-    /// The replica is being started.
-    Starting { incarnation: Incarnation, grace: Millis, drain: Millis, restarts: u32, failures: u32 },
-    /// Its process ended while no agent ran. `once` is true for a job, which must not be restarted.
-    Ended { incarnation: Incarnation, restarts: u32, failures: u32, how: String, exit: Exit, once: bool },
-    /// Only the folder of the replica exists, without usable records.
-    NoRecord,
-}
-
-/// An event of a replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Event {
-    /// The replica runs. `pid` is its process, if a single one represents it.
-    Started { pid: Option<u32> },
-    /// No process could be started. `retry` is true if a later attempt may work.
-    NotStarted { message: String, retry: bool },
-    /// Its process and all that it started have ended.
-    Ended { how: String, exit: Exit },
-    /// Its health check has a result.
-    Checked { result: CheckResult, health: Health },
 }
 
 impl Replica {
@@ -128,6 +93,7 @@ impl Replica {
             drain: Millis::new(0),
             drained_at: None,
             backoff: Backoff::default(),
+            crash_loop: CrashLoop::default(),
             policy: RestartPolicy::default(),
             last_end: None,
             job: None,
@@ -136,7 +102,11 @@ impl Replica {
     }
 
     pub(super) fn found(found: InitialState, now: Moment) -> Self {
-        let new = Self::new(now);
+        let crashes = match &found {
+            InitialState::Starting { failures, .. } | InitialState::Ended { failures, .. } => *failures,
+            InitialState::Running { .. } | InitialState::NoRecord => 0,
+        };
+        let new = Self { crash_loop: CrashLoop::after(crashes), ..Self::new(now) };
         match found {
             InitialState::NoRecord => Self { job: Some(JobProgress::Unknown), ..new },
             InitialState::Running {
@@ -150,7 +120,7 @@ impl Replica {
                 was_healthy,
                 once,
             } => {
-                let phase = Phase::Up { pid, health: HealthState::new(now, ran_for, was_healthy) };
+                let phase = Phase::Up { pid, checks: Checks::new(now, ran_for, was_healthy).into() };
                 let job = once.then_some(JobProgress::Begun);
                 let backoff = Backoff::after(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, job, ..new }
@@ -184,10 +154,26 @@ impl Replica {
             Phase::Down { failed: false, .. } | Phase::Starting { again: None } => ReplicaState::Starting,
             Phase::Starting { again: Some(_) } => ReplicaState::Stopping,
             Phase::Up { .. } if self.drained_at.is_some() => ReplicaState::Stopping,
-            Phase::Up { health, .. } => health.state(),
+            Phase::Up { checks, .. } => checks.readiness.state(),
             Phase::Ending { failed: Some(_), .. } => ReplicaState::Unhealthy,
             Phase::Ending { failed: None, .. } => ReplicaState::Stopping,
         }
+    }
+
+    /// Returns true if it is restarted again and again, and its present process has not outlived the others yet.
+    pub(super) fn is_crash_looping(&self) -> bool {
+        self.crash_loop.recovers_at().is_some() && !matches!(self.phase, Phase::Down { due: None, .. })
+    }
+
+    /// Ends the crash loop if the present process has lasted. Otherwise returns the time at which it will have.
+    pub(super) fn recover(&mut self, now: Moment) -> Option<Moment> {
+        let Phase::Up { checks, .. } = &self.phase else { return None };
+        let left = self.crash_loop.recovers_at()?.saturating_sub(checks.readiness.age(now));
+        if left.is_zero() {
+            self.crash_loop = CrashLoop::default();
+            return None;
+        }
+        Some(now + left)
     }
 
     /// Marks a job as failed if nobody knows whether it has run: it must not run twice.
@@ -246,8 +232,9 @@ impl Replica {
     pub(super) fn message(&self) -> Option<String> {
         let ended = self.last_end.as_deref();
         match &self.phase {
-            Phase::Up { health, .. } => {
-                health.message().map(str::to_owned).or_else(|| ended.map(|how| format!("started anew after: {how}")))
+            Phase::Up { checks, .. } => {
+                let failing = checks.readiness.message().or(checks.liveness.message());
+                failing.map(str::to_owned).or_else(|| ended.map(|how| format!("restarted after: {how}")))
             }
             _ => ended.map(str::to_owned),
         }
@@ -275,6 +262,7 @@ impl Replica {
         if self.incarnation.as_ref() != Some(&incarnation) {
             self.restarts = 0;
             self.backoff.reset();
+            self.crash_loop = CrashLoop::default();
             self.last_end = None;
             self.incarnation = Some(incarnation);
         }
@@ -308,8 +296,12 @@ impl Replica {
 
     /// Begins to end the process, because it failed or is no longer wanted.
     pub(super) fn stop(&mut self, failed: bool, timings: &Timings, now: Moment) {
-        if let Phase::Up { pid, health } = &self.phase {
+        if let Phase::Up { pid, checks } = &self.phase {
+            let health = &checks.readiness;
             let pid = *pid;
+            if failed {
+                self.crash_loop.crash(health.age(now));
+            }
             let failed = failed.then(|| health.was_healthy());
             if health.healthy_for(now).is_some_and(|time| time >= timings.reset_backoff_after) {
                 self.backoff.reset();
@@ -326,7 +318,7 @@ impl Replica {
         }
         match (event, &mut self.phase) {
             (Event::Started { pid }, Phase::Starting { .. }) => {
-                self.phase = Phase::Up { pid, health: HealthState::new(now, Duration::ZERO, false) };
+                self.phase = Phase::Up { pid, checks: Checks::new(now, Duration::ZERO, false).into() };
             }
             (Event::NotStarted { .. }, Phase::Starting { again: Some(_) }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
@@ -338,10 +330,12 @@ impl Replica {
             (Event::NotStarted { message, retry: true }, Phase::Starting { .. }) => {
                 self.fail(message, false, now);
             }
-            (Event::Ended { how, .. }, Phase::Up { health, .. }) => {
+            (Event::Ended { how, .. }, Phase::Up { checks, .. }) => {
+                let health = &checks.readiness;
                 if health.healthy_for(now).is_some_and(|time| time >= timings.reset_backoff_after) {
                     self.backoff.reset();
                 }
+                self.crash_loop.crash(health.age(now));
                 let proven = health.was_healthy() || health.age(now) >= timings.proven_after;
                 self.restarts = self.restarts.saturating_add(1);
                 self.fail(how, proven, now);
@@ -355,10 +349,12 @@ impl Replica {
             (Event::Ended { .. }, Phase::Ending { failed: None, .. }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
             }
-            (Event::Checked { result, health: check }, Phase::Up { health, .. }) => {
-                let message = health.on_result(result, &check, now);
-                if health.has_failed() {
-                    self.last_end = Some(message);
+            (Event::Checked { kind, result, health }, Phase::Up { checks, .. }) => {
+                checks.get_mut(kind).on_result(result, &health, now);
+                if kind == CheckKind::Liveness
+                    && let Some(failure) = checks.liveness.failure(&health)
+                {
+                    self.last_end = Some(format!("liveness check {failure}"));
                 }
             }
             // The answer came too late, or the event is of a process that is no longer this replica's.

@@ -4,7 +4,6 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use icefield_plan::ReplicaId;
-use icefield_spec::Unit;
 use rustix::process::geteuid;
 
 use super::Home;
@@ -95,22 +94,11 @@ fn access_of_services() -> Access {
     if geteuid().is_root() { Access::Everyone } else { Access::Agent }
 }
 
-/// Lets the users with `access` reach the replica's own folder, its files and its volumes, which are in `volumes`.
-pub(crate) fn open_paths(
-    home: &Home,
-    id: &ReplicaId,
-    unit: &Unit,
-    volumes: &Path,
-    access: Access,
-) -> Result<(), AccessError> {
-    let mut folders = vec![(home.replicas(), home.replica(id).root().to_owned())];
-    if !unit.volumes.is_empty() {
-        folders.push((home.volumes(), volumes.to_owned()));
-    }
-    for (parent, folder) in folders {
-        let opened = open_to_services(&parent).and_then(|()| access.ensure_passable(&folder));
-        opened.map_err(|source| AccessError { folder, source })?;
-    }
+/// Lets the users with `access` reach the replica's own directory and its files.
+pub(crate) fn open_paths(home: &Home, id: &ReplicaId, access: Access) -> Result<(), AccessError> {
+    let folder = home.replica(id).root().to_owned();
+    let opened = open_to_services(&home.replicas()).and_then(|()| access.ensure_passable(&folder));
+    opened.map_err(|source| AccessError { folder, source })?;
     if access == Access::Everyone {
         let folder = home.replica(id).work();
         access.ensure_passable(&folder).map_err(|source| AccessError { folder, source })?;

@@ -71,9 +71,32 @@ fn pause_at(free: u64) -> Duration {
 
 /// Returns the free bytes on the disk that contains `folder`, and a report if that disk is nearly full.
 fn check(folder: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullDisk>)> {
-    let disk = rustix::fs::statvfs(folder)?;
-    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let Space { free, size } = Space::of(folder)?;
     Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, folder))))
+}
+
+/// Returns true if the disk that contains `directory` has so little room that old releases should be deleted.
+pub(crate) fn is_under_pressure(directory: &Path) -> bool {
+    Space::of(directory).is_ok_and(|space| space.is_under_pressure())
+}
+
+/// The space of a file system in bytes.
+struct Space {
+    free: u64,
+    size: u64,
+}
+
+impl Space {
+    fn of(directory: &Path) -> std::io::Result<Self> {
+        let disk = rustix::fs::statvfs(directory)?;
+        let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        Ok(Self { free, size })
+    }
+
+    /// 15 % is the kubelet's threshold for images. On a large disk, that is far more than any release needs.
+    fn is_under_pressure(&self) -> bool {
+        self.free < (self.size / 100 * 15).min(4 << 30)
+    }
 }
 
 /// Returns true if a disk counts as full. One that `was_full` needs half as much free space again, so that its state does not flap.
@@ -85,6 +108,13 @@ fn is_full(free: u64, size: u64, was_full: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_disk_is_under_pressure_only_when_few_gigabytes_are_left() {
+        let is_under_pressure = |free: u64, size: u64| Space { free: free << 30, size: size << 30 }.is_under_pressure();
+        assert!(is_under_pressure(1, 10) && !is_under_pressure(2, 10));
+        assert!(is_under_pressure(3, 250) && !is_under_pressure(30, 250));
+    }
 
     #[test]
     fn a_disk_is_looked_at_again_before_it_can_be_full() {

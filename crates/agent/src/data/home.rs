@@ -2,10 +2,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_cache::UnpackedPackages;
-use icefield_plan::{ReplicaId, VolumeFolder};
-use icefield_spec::{Name, ServiceName, ServiceRef};
-
-use crate::core::Incarnation;
+use icefield_plan::{ReplicaId, VolumeId};
+use icefield_spec::{ServiceName, ServiceRef};
 
 /// The layout of an agent's data folder.
 ///
@@ -31,12 +29,10 @@ use crate::core::Incarnation;
 /// packages/<hash>/       the files that come with a program, read-only
 /// containers/            the images of Podman, and what containers write
 /// machines/              the disks, kernels and snapshots that virtual machines share
-/// volumes/web-3/data/    a volume of web/3, which stays when the replica goes
-/// volumes/web-3.lock     locked by the supervisor that uses these volumes
-/// volumes/migrate-job/   the volumes of a job, which have a lock as well
-/// volumes/bank.web-3/    the volumes of web/3 in the namespace "bank", which have a lock as well
-/// volumes/db-0~41/       the volumes of a replica whose own name was taken, or that came from another node
+/// mounts/web-3/data/     the mount point of a network volume of web/3
+/// volumes/vol-…/         a volume on this disk, which stays when its replica goes
 /// volumes/.incomplete/   volumes that are being copied to this node
+/// volumes/.imported/     the complete data of an import, until it has replaced that of its volumes
 /// volumes/.removed/      volumes that are being removed
 /// private                secrets, in memory: see [`crate::secrets::private`]
 /// private/mesh/          the configuration of the mesh's proxy, with the keys of services
@@ -69,6 +65,18 @@ pub(crate) struct ReplicaHome {
     root: PathBuf,
 }
 
+/// The layout of a volume's directory.
+///
+/// ```text
+/// volume.json            its identity and epoch; see [`icefield_api::VolumeMetadata`]
+/// lock                   locked by the supervisor whose replica uses it
+/// data/                  the directory that the replica gets
+/// ```
+#[derive(Debug, Clone)]
+pub(crate) struct VolumeHome {
+    root: PathBuf,
+}
+
 impl Home {
     pub(crate) fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
@@ -88,6 +96,10 @@ impl Home {
 
     pub(crate) fn users(&self) -> PathBuf {
         self.root.join("users.json")
+    }
+
+    pub(crate) fn peers(&self) -> PathBuf {
+        self.root.join("peers.json")
     }
 
     pub(crate) fn generation(&self) -> PathBuf {
@@ -163,32 +175,26 @@ impl Home {
         self.root.join("volumes")
     }
 
-    /// Returns the folder of the volumes that `id` has in `namespace`. All attempts of a job share one folder, and no replica's
-    /// folder has the same name.
-    pub(crate) fn volumes_of(&self, id: &ReplicaId, once: bool, namespace: Option<&Name>) -> PathBuf {
-        let name = if once { VolumeFolder::of_job(&id.service, namespace) } else { VolumeFolder::of(id, namespace) };
-        self.volume_folder(&name)
+    pub(crate) fn volume(&self, id: VolumeId) -> VolumeHome {
+        VolumeHome::new(self.volumes().join(id.to_string()))
     }
 
-    /// Returns the folder of the volumes that `id` uses as `incarnation`.
-    pub(crate) fn volumes_used(&self, id: &ReplicaId, once: bool, incarnation: &Incarnation) -> PathBuf {
-        match &incarnation.folder {
-            Some(folder) => self.volume_folder(folder),
-            None => self.volumes_of(id, once, incarnation.volumes.as_ref()),
-        }
+    /// Returns the directory with the mount points of a replica's network volumes. All attempts of a job share one.
+    pub(crate) fn mounts_of(&self, id: &ReplicaId, once: bool) -> PathBuf {
+        let name = if once { format!("{}-job", id.service.file_name()) } else { id.file_name() };
+        self.root.join("mounts").join(name)
     }
 
-    /// Returns the folder of volumes that is called `name`.
-    pub(crate) fn volume_folder(&self, name: &VolumeFolder) -> PathBuf {
-        self.volumes().join(name.as_str())
+    pub(crate) fn imported_volumes(&self) -> PathBuf {
+        self.volumes().join(".imported")
     }
 
-    /// Returns the folder for volumes that are being copied to this node, and are not complete.
+    /// Returns the directory for volumes that are being copied to this node, and are not complete.
     pub(crate) fn incomplete_volumes(&self) -> PathBuf {
         self.volumes().join(".incomplete")
     }
 
-    /// Returns the folder for volumes that are being removed. No other folders there begin with a dot.
+    /// Returns the directory for volumes that are being removed.
     pub(crate) fn removed_volumes(&self) -> PathBuf {
         self.volumes().join(".removed")
     }
@@ -243,9 +249,29 @@ impl Home {
     }
 }
 
-/// Returns the lock file of a folder with volumes, which is locked by the process that uses them.
-pub(crate) fn volume_lock(folder: &Path) -> PathBuf {
-    folder.with_added_extension("lock")
+impl VolumeHome {
+    /// The name of the directory with the data.
+    pub(crate) const DATA: &str = "data";
+
+    pub(crate) fn new(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into() }
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(crate) fn metadata(&self) -> PathBuf {
+        self.root.join("volume.json")
+    }
+
+    pub(crate) fn lock(&self) -> PathBuf {
+        self.root.join("lock")
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        self.root.join(Self::DATA)
+    }
 }
 
 /// Parses the name of a replica's folder. The index has no `-`, so the last one separates it from the service.

@@ -7,5 +7,5 @@ mod home;
 pub(crate) mod record;
 
 pub(crate) use access::Access;
-pub(crate) use disk::DiskWatch;
-pub(crate) use home::{Home, ReplicaHome, replica_of, volume_lock};
+pub(crate) use disk::{DiskWatch, is_under_pressure};
+pub(crate) use home::{Home, ReplicaHome, VolumeHome, replica_of};

@@ -1,8 +1,7 @@
-use std::fs::{File, OpenOptions, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
+pub(crate) use icefield_fs::Durability;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,15 +14,6 @@ pub(crate) enum RecordError {
     Corrupt { path: PathBuf, source: serde_json::Error },
     #[error("cannot write {}: {source}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },
-}
-
-/// The event that a record must survive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Durability {
-    /// The end of the process that wrote it.
-    ThisBoot,
-    /// A power cut.
-    PowerLoss,
 }
 
 /// Reads the record in `path`; `None` if there is no such file.
@@ -62,23 +52,13 @@ pub(crate) fn delete(path: &Path) -> Result<(), RecordError> {
 fn replace<T: Serialize>(path: &Path, value: &T, durability: Durability, mode: u32) -> io::Result<()> {
     let mut text = serde_json::to_vec_pretty(value)?;
     text.push(b'\n');
-    let new = path.with_extension("new");
-    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(mode).open(&new)?;
-    // The agent's umask may have removed some permissions.
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(&text)?;
-    if durability == Durability::PowerLoss {
-        file.sync_all()?;
-    }
-    std::fs::rename(&new, path)?;
-    match path.parent() {
-        Some(folder) if durability == Durability::PowerLoss => File::open(folder)?.sync_all(),
-        _ => Ok(()),
-    }
+    icefield_fs::replace(path, &text, mode, durability)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]
@@ -100,8 +80,6 @@ mod tests {
     fn what_is_published_can_be_read_by_all() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.json");
-        // An agent with another umask would have created this.
-        OpenOptions::new().create_new(true).write(true).mode(0o600).open(path.with_extension("new")).unwrap();
         publish(&path, &1).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
     }

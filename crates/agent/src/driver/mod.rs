@@ -120,10 +120,21 @@ pub(crate) struct Launch<'a> {
     pub(crate) variables: &'a BTreeMap<String, String>,
     pub(crate) account: Option<&'a Account>,
     pub(crate) home: &'a ReplicaHome,
-    /// The folders on the node with its volumes, its files, and the endpoints of the services that it uses.
-    pub(crate) volumes: &'a Path,
+    /// The directory of each of its volumes, by key.
+    pub(crate) volumes: &'a BTreeMap<Name, PathBuf>,
     pub(crate) files: &'a Path,
     pub(crate) endpoints: &'a Path,
+}
+
+impl Launch<'_> {
+    /// Returns the directory of the volume `key`.
+    ///
+    /// # Errors
+    /// The replica has no such volume.
+    pub(crate) fn volume(&self, key: &Name) -> Result<&Path, NotStarted> {
+        let directory = self.volumes.get(key).map(PathBuf::as_path);
+        directory.ok_or_else(|| NotStarted::for_now(format!("its volume {key:?} is not ready")))
+    }
 }
 
 /// A driver's part of the order for a run.

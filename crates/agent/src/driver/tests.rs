@@ -21,8 +21,7 @@ fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramOrder, NotSt
         revision: unit.revision(),
         address: "127.0.0.1".into(),
         ports: BTreeMap::new(),
-        volumes: None,
-        folder: None,
+        volumes: BTreeMap::new(),
         restart: 0,
     };
     let launch = Launch {
@@ -35,7 +34,7 @@ fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramOrder, NotSt
         variables: &BTreeMap::from([("PORT_HTTP".to_owned(), "8080".to_owned())]),
         account: None,
         home: &ReplicaHome::new("/r"),
-        volumes: Path::new("/v"),
+        volumes: &unit.volume_paths("/v").into_iter().map(|(key, path)| (key, path.into())).collect(),
         files: Path::new("/f"),
         endpoints: Path::new("/e"),
     };

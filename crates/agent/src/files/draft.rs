@@ -198,7 +198,7 @@ mod tests {
             ports: &BTreeMap::new(),
             endpoints: "/e",
             package: None,
-            volumes: "/v",
+            volumes: &unit.volume_paths("/v"),
             files: folder.to_str().unwrap(),
             credentials: None,
         };

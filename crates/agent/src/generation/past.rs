@@ -106,6 +106,7 @@ mod tests {
             replicas: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
+            recovering: false,
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),
             mesh: None,

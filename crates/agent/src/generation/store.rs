@@ -80,7 +80,13 @@ impl GenerationStore {
     }
 
     /// Accepts a generation that a server offers, if it is newer. It is safely on disk before anybody applies it.
-    pub(super) fn offer(&mut self, offered: Generation) -> Result<Offer, RecordError> {
+    ///
+    /// While the servers recover from a restore, the replicas with volumes stay those of the previous generation.
+    pub(super) fn offer(&mut self, mut offered: Generation) -> Result<Offer, RecordError> {
+        if offered.plan.recovering && offered.hash == offered.plan.hash() {
+            offered.plan.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.plan));
+            offered.hash = offered.plan.hash();
+        }
         match self.is_newer(&offered) {
             Ok(true) => {}
             Ok(false) => return Ok(Offer::Known),
@@ -151,6 +157,7 @@ mod tests {
             replicas: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
+            recovering: false,
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),
             mesh: None,
@@ -231,8 +238,7 @@ mod tests {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),
                 ports: BTreeMap::new(),
-                volumes: None,
-                folder: None,
+                volumes: BTreeMap::new(),
                 restart: 0,
                 uses: BTreeMap::new(),
                 size: None,

@@ -1,19 +1,17 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
-use std::io::{self, Seek as _, Write as _};
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Once;
-use std::time::Duration;
 
 use icefield_spec::{Mesh, MeshConfig};
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::MeshInput;
 use super::addresses::REDIRECTED;
-use crate::driver::sandbox::{netlink, run_tool};
+use crate::driver::sandbox::netlink;
+use crate::nftables;
 
 /// The statements that delete the table `icefield_mesh` of a family, whether it exists or not.
 fn deletion(family: &str) -> String {
@@ -64,10 +62,7 @@ impl Firewall {
     }
 
     fn run(&self, rules: &str) -> io::Result<()> {
-        let mut file = fs::File::from(memfd_create("rules", MemfdFlags::CLOEXEC)?);
-        file.write_all(rules.as_bytes())?;
-        file.rewind()?;
-        run_tool(Command::new(&self.program).args(["-f", "-"]).stdin(file), Duration::from_secs(20))
+        nftables::apply(&self.program, rules)
     }
 }
 

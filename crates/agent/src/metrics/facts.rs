@@ -9,9 +9,10 @@ use icefield_metrics::exposition::image_of;
 use icefield_plan::{NodePlan, ReplicaId};
 use icefield_spec::{Bytes, Millis, Name, Revision};
 
-use crate::core::{Incarnation, NodeState};
+use crate::core::NodeState;
 use crate::data::Home;
 use crate::shim::Outcome;
+use crate::volumes::VolumeDirectories;
 
 /// The facts about the planned replicas, and the node's own counts.
 #[derive(Debug, Default)]
@@ -52,9 +53,11 @@ impl Facts {
             {
                 self.starting.insert(id.clone(), (revision, Instant::now()));
             }
-            let folder = home.volumes_used(id, unit.once, &Incarnation::of(plan, planned));
-            let volumes =
-                unit.volumes.iter().map(|(name, volume)| (name.clone(), (folder.join(name.as_str()), volume.size)));
+            let directories = VolumeDirectories::of(home, id, unit, &planned.volume_ids());
+            let volumes = directories.paths.into_iter().map(|(key, path)| {
+                let size = unit.volumes.get(&key).and_then(|volume| volume.size);
+                (key, (path, size))
+            });
             let (memory_kills, last_exit) = known.map_or((0, None), |known| (known.memory_kills, known.last_exit));
             let facts = ReplicaFacts {
                 revision,

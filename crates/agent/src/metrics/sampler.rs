@@ -1,6 +1,7 @@
 //! Measures the node whenever the leader wants it, and sends the samples.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use icefield_api::operations::SendSample;
 use icefield_api::{NodeSample, SampleOrder, ServiceSample};
 use icefield_metrics::summary::{Totals, add_sample};
 use icefield_plan::ReplicaId;
-use icefield_spec::{Flow, Mesh, MetricsEndpoint};
+use icefield_spec::{Flow, GatewayReport, Mesh, MetricsEndpoint};
 use rustix::fs::statvfs;
 use tokio::task::JoinSet;
 
@@ -37,6 +38,8 @@ struct Baseline {
     scraper: Option<Scraper>,
     /// The reason why the last one has failed.
     problem: Option<String>,
+    /// The last report of a gateway; `None` until one is read, if an earlier agent may have sent its numbers.
+    routed: Option<GatewayReport>,
 }
 
 /// The state that one scrape of a replica leaves for the next.
@@ -75,7 +78,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             });
             let (path, running) =
                 (peer.as_deref().and_then(round_trips::measure), own.runs.measure(&own.home, max_age));
-            let hardware = super::hardware::read(std::path::Path::new("/sys"));
+            let hardware = super::hardware::read(Path::new("/sys"));
             (path, disk, hardware, running)
         });
         let Ok((path, disk, hardware, running)) = measuring.await else { return };
@@ -91,6 +94,9 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
         sample.services.values_mut().for_each(|own| (own.values, own.problem) = Default::default());
         for (id, own) in scrape_all(&mut scrapes, &mut baselines, &running, &order).await {
             add_sample(sample.services.entry(id.service).or_default(), own);
+        }
+        for (id, baseline) in baselines.iter_mut().filter(|(id, _)| order.gateways.contains(&id.service)) {
+            baseline.add_routed(&meter.home.replica(id).work().join(GatewayReport::FILE), &mut sample);
         }
         sample.starts = meter.facts().starts.clone().into_iter().collect();
         let proxy = running.keys().find(|id| order.traffic && id.service == *Mesh::NAME);
@@ -170,12 +176,27 @@ fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap
                 cpu_time,
                 scraper: Some(Scraper { totals, rests: Instant::now() }),
                 problem: None,
+                routed: start.map(|_| GatewayReport::default()),
             }
         });
     }
 }
 
 impl Baseline {
+    /// Adds the requests that the gateway with this report has routed since the last time.
+    fn add_routed(&mut self, file: &Path, sample: &mut NodeSample) {
+        let report: GatewayReport = crate::mesh::read_from_proxy(file).unwrap_or_default();
+        // A report from before this run was counted with its own.
+        let report = if report.worker >= self.run { report } else { GatewayReport::default() };
+        if let Some(earlier) = &self.routed {
+            for (service, new) in report.since(earlier).filter(|(_, new)| new.requests > 0) {
+                let sum = sample.routed.entry(service.clone()).or_default();
+                *sum = sum.plus(new);
+            }
+        }
+        self.routed = Some(report);
+    }
+
     /// Returns the cores that the replica has used since the last time.
     fn cores(&mut self, now: &Measured) -> Option<f32> {
         let (before, at) = self.cpu_time.replace((now.cpu_time, now.at))?;

@@ -53,7 +53,7 @@ impl VolumeUse {
 fn measure(folder: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
     let disk = statvfs(folder).ok()?;
     Some(VolumeCounters {
-        used: size_of(folder.parent()?, &[folder.file_name()?.to_str()?], MEASURING).ok()?,
+        used: size_of(folder, MEASURING).ok()?,
         capacity: size.map_or(disk.f_blocks.saturating_mul(disk.f_frsize), Bytes::get),
         inodes: disk.f_files,
         inodes_used: disk.f_files.saturating_sub(disk.f_ffree),

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_api::TraceParent;
@@ -18,7 +18,7 @@ use crate::accounts::{Account, Accounts};
 use crate::core::{Incarnation, drain};
 use crate::data::access::{self, Access};
 use crate::data::record::{self, Durability};
-use crate::data::{Home, ReplicaHome, volume_lock};
+use crate::data::{Home, ReplicaHome};
 use crate::driver::sandbox::SandboxOrder;
 use crate::driver::{DriverOrder, Drivers, Launch, NotStarted};
 use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
@@ -26,7 +26,7 @@ use crate::secrets::{SecretStore, SecretTexts, private, secret_variables, write_
 use crate::shim::{HELD_BACK, ProgramOrder, RunOrder, Surroundings, extend_deadline, record_time};
 use crate::systemd::{Systemd, SystemdError, UnitOrder, UnitReplica};
 use crate::time::{Uptime, since_1970};
-use crate::volumes::folders;
+use crate::volumes::VolumeDirectories;
 
 /// The request to end that the monitor of a container or a virtual machine gets.
 const TO_MONITOR: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
@@ -81,7 +81,7 @@ impl Launcher {
             variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
         }
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
-        let account = self.accounts.of(&id.service, unit, incarnation.volumes.as_ref(), &home.work(), &home.names())?;
+        let account = self.accounts.of(&id.service, unit, &home.work(), &home.names())?;
         let account = driver.account(&self.drivers.host, unit, account);
         let (access, folders) = self.open_folders(id, unit, &paths.volumes, account.as_ref())?;
         let launch = Launch {
@@ -94,7 +94,7 @@ impl Launcher {
             variables: &variables,
             account: account.as_ref(),
             home: &home,
-            volumes: &paths.volumes,
+            volumes: &paths.volumes.paths,
             files: &paths.files,
             endpoints: &paths.endpoints,
         };
@@ -135,8 +135,8 @@ impl Launcher {
             groups: if units.is_some() { Vec::new() } else { self.create_groups(id, unit, sandbox.as_ref()) },
             sandbox,
             units,
-            mounts: folders::mounts(&paths.volumes, unit),
-            lock: unit.is_tied().then(|| volume_lock(&paths.volumes)),
+            mounts: paths.volumes.mounts.clone(),
+            locks: paths.volumes.locks.clone(),
             secret,
             log: self.log,
             fence: unit.is_singleton().then_some(parameters.deadline),
@@ -153,15 +153,19 @@ impl Launcher {
         &self,
         id: &ReplicaId,
         unit: &Unit,
-        volumes: &Path,
+        volumes: &VolumeDirectories,
         account: Option<&Account>,
     ) -> Result<(Access, Vec<PathBuf>), NotStarted> {
         // The units of NixOS modules run as one of the machine's users, or as one that systemd creates when they start.
         let owner = account.filter(|account| !matches!(unit.run, Run::Nixos { .. }) || account.names.is_none());
         let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
-        folders::create(&self.home, volumes, unit).map_err(NotStarted::for_now)?;
-        access::open_paths(&self.home, id, unit, volumes, access).map_err(NotStarted::for_now)?;
-        Ok((access, folders::owned(&self.home, id, volumes, unit, owner)))
+        access::open_paths(&self.home, id, access).map_err(NotStarted::for_now)?;
+        volumes.open(access).map_err(NotStarted::for_now)?;
+        if owner.is_none() {
+            return Ok((access, Vec::new()));
+        }
+        let owned = std::iter::once(self.home.replica(id).work()).chain(volumes.paths.values().cloned());
+        Ok((access, owned.collect()))
     }
 
     /// Returns the surroundings of a program on the node, and gives it the variables of its user. A sandbox provides both itself.

@@ -8,11 +8,14 @@ use crate::core::Incarnation;
 use crate::data::Home;
 use crate::driver::sandbox;
 use crate::files;
+use crate::volumes::VolumeDirectories;
 
 /// The folders of a replica on its node, and what its program sees of them.
 pub(super) struct ReplicaPaths {
     pub(super) endpoints: PathBuf,
-    pub(super) volumes: PathBuf,
+    pub(super) volumes: VolumeDirectories,
+    /// The paths of the volumes as the program sees them.
+    seen_volumes: BTreeMap<Name, String>,
     pub(super) files: PathBuf,
     package: Option<PathBuf>,
     is_sandboxed: bool,
@@ -30,9 +33,16 @@ impl ReplicaPaths {
             Run::Package { package, .. } => package.stored().map(|path| home.packages().path(path.base_name())),
             _ => None,
         };
+        let volumes = VolumeDirectories::of(home, id, unit, &incarnation.volumes);
+        let seen_volumes = if unit.run.is_sandboxed() {
+            unit.volume_paths(sandbox::VOLUMES)
+        } else {
+            volumes.paths.iter().map(|(key, path)| (key.clone(), path.display().to_string())).collect()
+        };
         Self {
             endpoints: home.endpoints_for(&id.service),
-            volumes: home.volumes_used(id, unit.once, incarnation),
+            volumes,
+            seen_volumes,
             files,
             package,
             is_sandboxed: unit.run.is_sandboxed(),
@@ -62,7 +72,7 @@ impl ReplicaPaths {
             ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),
             endpoints: seen(&self.endpoints, sandbox::ENDPOINTS),
             package: self.package.as_deref().and_then(Path::to_str),
-            volumes: seen(&self.volumes, sandbox::VOLUMES),
+            volumes: &self.seen_volumes,
             files: seen(&self.files, sandbox::FILES),
             credentials: None,
         }

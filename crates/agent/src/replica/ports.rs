@@ -27,12 +27,17 @@ pub(super) fn first_port_in_use(
 
 /// Returns the ports from `first` on that some program of this machine receives on, in order.
 pub(crate) fn used_ports_from(first: u16) -> BTreeSet<u16> {
+    used_addresses().map(|address| address.port()).filter(|port| *port >= first).collect()
+}
+
+/// Returns the TCP and UDP addresses that some program of this machine receives on.
+pub(crate) fn used_addresses() -> impl Iterator<Item = SocketAddr> {
     let tcp = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
-    let listening = tcp.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address.port());
+    let listening = tcp.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address);
     let udp = [procfs::net::udp(), procfs::net::udp6()].into_iter().flatten().flatten();
     // One that is connected only receives answers.
-    let receiving = udp.filter(|socket| socket.remote_address.port() == 0).map(|socket| socket.local_address.port());
-    listening.chain(receiving).filter(|port| *port >= first).collect()
+    let receiving = udp.filter(|socket| socket.remote_address.port() == 0).map(|socket| socket.local_address);
+    listening.chain(receiving)
 }
 
 /// A process that receives on a port of this machine.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use icefield_api::{
     AgentUrl, Alive, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkTrouble,
-    ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, WatchedNode,
+    ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
 };
 use icefield_client::{ClientError, HeartbeatStream, Pace};
 use icefield_plan::{GenerationNumber, ReplicaId};
@@ -33,6 +33,7 @@ pub(crate) struct Report {
     pub(crate) foreign_ports: Vec<u16>,
     pub(crate) killed: Vec<(icefield_plan::ReplicaId, icefield_spec::Bytes)>,
     pub(crate) ended_logs: Vec<ReplicaId>,
+    pub(crate) inventory: Option<VolumeInventory>,
     pub(crate) copies: Vec<VolumeCopy>,
     pub(crate) log_sinks: Vec<LogSinkTrouble>,
 }
@@ -273,6 +274,7 @@ impl Heartbeats {
             foreign_ports: report.foreign_ports.clone(),
             killed: report.killed.clone(),
             ended_logs: report.ended_logs.clone(),
+            inventory: report.inventory.clone(),
             copies: report.copies.clone(),
             log_sinks: report.log_sinks.clone(),
             disk,

@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-use crate::data::{Home, volume_lock};
+use crate::data::Home;
 use crate::process::lock_holder;
 use crate::volumes::removal::{delete_removed, set_aside};
-use crate::volumes::{HoldError, ReplicaVolumes, VolumeHolds, WhileSpace, exchange_folders};
+use crate::volumes::{HoldError, ReplicaVolumes, VolumeHolds, WhileSpace};
 
 /// The bytes that may wait between the client and the files.
 const BUFFER: usize = 256 << 10;
@@ -100,10 +100,12 @@ impl VolumeTransfer {
     pub(super) async fn run(self) {
         let Self { home, holds, id, action, archive, client } = self;
         let done = match action {
-            VolumeAction::Export => export(&holds, &id, archive).await,
+            VolumeAction::Export => export(&home, &holds, &id, archive).await,
             VolumeAction::Import { replace } => import(&home, &holds, &id, archive, replace).await,
         };
-        let outcome = done.map(|down| format!("{id} was stopped for {down}")).map_err(|error| error.to_string());
+        let outcome = done
+            .map(|down| format!("{id} was stopped for {down}, and is starting again"))
+            .map_err(|error| error.to_string());
         if let Err(error) = &outcome {
             tracing::warn!(replica = %id, error, "its volumes were not exported or imported");
         }
@@ -112,13 +114,22 @@ impl VolumeTransfer {
 }
 
 /// Writes the volumes of a replica to `archive`. Returns the time for which the replica was stopped.
-async fn export(holds: &VolumeHolds, id: &ReplicaId, mut archive: DuplexStream) -> Result<Millis, TransferError> {
+async fn export(
+    home: &Home,
+    holds: &VolumeHolds,
+    id: &ReplicaId,
+    mut archive: DuplexStream,
+) -> Result<Millis, TransferError> {
     let hold = holds.hold(id, "waits until its volumes are exported").await?;
     let begin = Instant::now();
     let own = still_volumes(holds, id)?;
     let (near, mut far) = tokio::io::duplex(BUFFER);
     let near = SyncIoBridge::new(near);
-    let packing = spawn_blocking(move || pack_exactly(&own.folder, &own.names, near));
+    let paths: Vec<_> = own.ids.into_iter().map(|(key, volume)| (key, home.volume(volume).data())).collect();
+    let packing = spawn_blocking(move || {
+        let directories: Vec<(&str, &Path)> = paths.iter().map(|(key, path)| (key.as_str(), path.as_path())).collect();
+        pack_exactly(&directories, near)
+    });
     let mut buffer = vec![0; BUFFER / 4];
     loop {
         let read = far.read(&mut buffer).await?;
@@ -144,11 +155,11 @@ async fn import(
     replace: bool,
 ) -> Result<Millis, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
-    check_empty(id, &own, replace)?;
+    check_empty(home, id, &own, replace)?;
     let staged = Staged::create(home, id)?;
     let archive = SyncIoBridge::new(archive);
     let to = staged.folder.clone();
-    let names = own.names.clone();
+    let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
     let unpacked = spawn_blocking(move || {
         unpack_exactly(WhileSpace::new(archive, &to), &to, Some(&names)).map_err(|error| match error {
             ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => source.into(),
@@ -161,9 +172,10 @@ async fn import(
     let begin = Instant::now();
     let own = still_volumes(holds, id)?;
     // The replica may have written something meanwhile.
-    check_empty(id, &own, replace)?;
+    check_empty(home, id, &own, replace)?;
     let folder = staged.folder.clone();
-    spawn_blocking(move || exchange_folders(&folder, &own.folder)).await.map_err(io::Error::other)??;
+    let store = holds.store().clone();
+    spawn_blocking(move || store.import(&folder, &own.ids)).await.map_err(io::Error::other)??;
     drop(hold);
     Ok(Millis::from(begin.elapsed()))
 }
@@ -171,15 +183,17 @@ async fn import(
 /// Returns the volumes of a replica that is held.
 fn still_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
-    match lock_holder(&volume_lock(&own.folder))? {
-        None => Ok(own),
-        Some(_) => Err(TransferError::InUse(id.clone())),
+    for volume in own.ids.values() {
+        if lock_holder(&holds.store().home().volume(*volume).lock())?.is_some() {
+            return Err(TransferError::InUse(id.clone()));
+        }
     }
+    Ok(own)
 }
 
-fn check_empty(id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
-    let has_files = |name: &String| fs::read_dir(own.folder.join(name)).is_ok_and(|mut files| files.next().is_some());
-    match !replace && own.names.iter().any(has_files) {
+fn check_empty(home: &Home, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
+    let has_files = |volume| fs::read_dir(home.volume(volume).data()).is_ok_and(|mut files| files.next().is_some());
+    match !replace && own.ids.values().copied().any(has_files) {
         true => Err(TransferError::NotEmpty(id.clone())),
         false => Ok(()),
     }
@@ -208,6 +222,8 @@ impl Drop for Staged {
     fn drop(&mut self) {
         match set_aside(&self.home, Path::new(&self.folder)) {
             Ok(()) => delete_removed(&self.home),
+            // The import has taken it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!(folder = %self.folder.display(), %error, "it stays until the next start"),
         }
     }

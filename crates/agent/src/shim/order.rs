@@ -64,9 +64,9 @@ pub(crate) struct RunOrder {
     /// The volumes that are mounted while it runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) mounts: Vec<Mount>,
-    /// The lock of the replica's volumes on this node, which its supervisor holds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lock: Option<PathBuf>,
+    /// The locks of the replica's volumes on this node, which its supervisor holds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) locks: Vec<PathBuf>,
     /// True if it is never restarted, because it is a job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) once: bool,

@@ -48,13 +48,11 @@ async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
     let order: RunOrder = record::read(&home.run())
         .map_err(|error| fail(error.to_string()))?
         .ok_or_else(|| fail(format!("{} is gone", home.run().display())))?;
-    let _volumes = match &order.lock {
-        Some(lock) => match RunLock::take(lock)? {
-            None => return Err(fail(format!("its volumes are in use: another process holds {}", lock.display()))),
-            held => held,
-        },
-        None => None,
-    };
+    let mut volume_locks = Vec::new();
+    for lock in &order.locks {
+        let in_use = || fail(format!("its volumes are in use: another process holds {}", lock.display()));
+        volume_locks.push(RunLock::take(lock)?.ok_or_else(in_use)?);
+    }
     set_child_subreaper(Some(getpid()))?;
     let signals = Signals::receive()?;
     let groups = Leftovers::new(&order.groups);

@@ -39,13 +39,12 @@ impl Surroundings {
     pub(crate) fn new(
         unit: &Unit,
         variables: &BTreeMap<String, String>,
-        volumes: &std::path::Path,
+        volumes: &BTreeMap<Name, PathBuf>,
         by_root: bool,
     ) -> Result<Self, InvalidReference> {
         let declared = &unit.process;
         let lookup = |name: &str| variables.get(name).cloned();
         let changes_files = by_root && (declared.read_only_root || declared.private_tmp);
-        let folder = |volume: &Name| volumes.join(volume.as_str());
         Ok(Self {
             workdir: declared.workdir.as_ref().map(|text| expand(text, &lookup)).transpose()?.map(PathBuf::from),
             umask: declared.umask,
@@ -54,7 +53,7 @@ impl Surroundings {
             capabilities: if by_root { declared.capabilities.clone() } else { BTreeSet::new() },
             read_only_root: by_root && declared.read_only_root,
             private_tmp: by_root && declared.private_tmp,
-            volumes: if changes_files { unit.volumes.keys().map(folder).collect() } else { Vec::new() },
+            volumes: if changes_files { volumes.values().cloned().collect() } else { Vec::new() },
         })
     }
 
@@ -171,13 +170,14 @@ mod tests {
             ..ProcessSettings::default()
         };
         let variables = BTreeMap::from([("A".to_owned(), "/a".to_owned())]);
-        let surroundings = |by_root| Surroundings::new(&unit, &variables, "/volumes".as_ref(), by_root).unwrap();
+        let volumes = [("data".parse().unwrap(), "/volumes/data".into())].into();
+        let surroundings = |by_root| Surroundings::new(&unit, &variables, &volumes, by_root).unwrap();
         let whole = surroundings(true);
         assert_eq!(whole.volumes, [PathBuf::from("/volumes/data")]);
         assert_eq!(whole.capability_set(), CapabilitySet::NET_RAW | CapabilitySet::CHOWN);
         let reduced = Surroundings { workdir: Some("/a/x".into()), nice: 3, ..Surroundings::default() };
         assert_eq!(surroundings(false), reduced);
-        assert!(Surroundings::new(&unit, &BTreeMap::new(), "/".as_ref(), true).is_err());
+        assert!(Surroundings::new(&unit, &BTreeMap::new(), &volumes, true).is_err());
     }
 
     #[test]

@@ -1,106 +1,99 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 
 use icefield_api::{CopyState, VolumeCopy};
-use icefield_plan::{ReplicaId, VolumeFetch, VolumeFolder};
+use icefield_plan::{Epoch, VolumeFetch, VolumeId};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::fetch::fetch;
+use super::VolumeStore;
+use super::fetch::{fetch, staging_directory};
 use super::removal::{delete_removed, set_aside};
 use crate::Security;
 use crate::agent_loop::AgentEvent;
-use crate::data::Home;
 
 /// The volumes that this node copies from others.
 #[derive(Debug)]
 pub(crate) struct Copies {
-    home: Home,
+    store: VolumeStore,
     security: Security,
     events: mpsc::UnboundedSender<AgentEvent>,
-    copies: BTreeMap<VolumeFolder, Copy>,
+    copies: BTreeMap<(VolumeId, Epoch), Copy>,
 }
 
 #[derive(Debug)]
 struct Copy {
     state: Option<CopyState>,
-    task: Option<JoinHandle<()>>,
+    task: JoinHandle<()>,
 }
 
 impl Copies {
     /// Creates an empty set, and deletes what an earlier agent did not complete.
-    pub(crate) fn new(home: &Home, security: Security, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
-        let copies = Self { home: home.clone(), security, events, copies: BTreeMap::new() };
-        if let Ok(left) = std::fs::read_dir(home.incomplete_volumes()) {
-            left.flatten().for_each(|entry| copies.discard(&entry.file_name().to_string_lossy()));
+    pub(crate) fn new(store: VolumeStore, security: Security, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+        let copies = Self { store, security, events, copies: BTreeMap::new() };
+        if let Ok(left) = std::fs::read_dir(copies.store.home().incomplete_volumes()) {
+            left.flatten().for_each(|entry| copies.discard(&entry.path()));
         }
         copies
     }
 
     /// Begins with the copies that a new plan has, and ends those that it no longer has.
-    pub(crate) fn follow(&mut self, fetches: &BTreeMap<ReplicaId, VolumeFetch>) {
-        let wanted: BTreeSet<&VolumeFolder> = fetches.values().map(|fetch| &fetch.folder).collect();
-        let over: Vec<VolumeFolder> = self.copies.keys().filter(|folder| !wanted.contains(folder)).cloned().collect();
-        for folder in over {
-            self.copies.remove(&folder);
-            self.discard(folder.as_str());
+    pub(crate) fn follow(&mut self, fetches: &BTreeMap<VolumeId, VolumeFetch>) {
+        let over = self.copies.extract_if(.., |(id, epoch), _| fetches.get(id).is_none_or(|own| own.epoch != *epoch));
+        for (id, epoch) in over.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.discard(&staging_directory(self.store.home(), id, epoch));
         }
-        for fetch in
-            fetches.values().filter(|fetch| !self.copies.contains_key(&fetch.folder)).cloned().collect::<Vec<_>>()
-        {
-            let copy = self.begin(fetch.clone());
-            self.copies.insert(fetch.folder, copy);
+        for (id, wanted) in fetches {
+            if !self.copies.contains_key(&(*id, wanted.epoch)) {
+                self.copies.insert((*id, wanted.epoch), self.begin(*id, wanted.clone()));
+            }
         }
     }
 
-    fn begin(&self, wanted: VolumeFetch) -> Copy {
-        // Only a complete copy gets its final name.
-        if self.home.volume_folder(&wanted.folder).exists() {
-            return Copy { state: Some(CopyState::Done), task: None };
-        }
-        let home = self.home.clone();
+    fn begin(&self, id: VolumeId, wanted: VolumeFetch) -> Copy {
+        let store = self.store.clone();
         let security = self.security.clone();
         let events = self.events.clone();
         let task = tokio::spawn(async move {
-            let folder = wanted.folder.clone();
+            let epoch = wanted.epoch;
             let publish = |state| {
-                let copy = VolumeCopy { folder: folder.clone(), state };
                 // Sending fails only if the agent has ended.
-                let _ = events.send(AgentEvent::VolumesCopied(copy));
+                let _ = events.send(AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }));
             };
-            let last = fetch(wanted, home, security, |progress| publish(CopyState::Copying(progress))).await;
+            let last = fetch(id, wanted, store, security, |progress| publish(CopyState::Copying(progress))).await;
             publish(last);
         });
-        Copy { state: None, task: Some(task) }
+        Copy { state: None, task }
     }
 
     /// Records the state of a copy.
-    pub(crate) fn record(&mut self, VolumeCopy { folder, state }: VolumeCopy) {
-        if let Some(copy) = self.copies.get_mut(&folder) {
+    pub(crate) fn record(&mut self, VolumeCopy { id, epoch, state }: VolumeCopy) {
+        if let Some(copy) = self.copies.get_mut(&(id, epoch)) {
             copy.state = Some(state);
         }
     }
 
     /// Returns the state of all copies that have begun.
     pub(crate) fn report(&self) -> Vec<VolumeCopy> {
-        let begun = self.copies.iter().filter_map(|(folder, copy)| Some((folder, copy.state.clone()?)));
-        begun.map(|(folder, state)| VolumeCopy { folder: folder.clone(), state }).collect()
+        let report = |(&(id, epoch), copy): (&(VolumeId, Epoch), &Copy)| {
+            Some(VolumeCopy { id, epoch, state: copy.state.clone()? })
+        };
+        self.copies.iter().filter_map(report).collect()
     }
 
     /// Deletes an incomplete copy.
-    fn discard(&self, name: &str) {
-        match set_aside(&self.home, &self.home.incomplete_volumes().join(name)) {
-            Ok(()) => delete_removed(&self.home),
+    fn discard(&self, directory: &Path) {
+        match set_aside(self.store.home(), directory) {
+            Ok(()) => delete_removed(self.store.home()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(name, %error, "an incomplete copy of volumes stays until the next start"),
+            Err(error) => tracing::warn!(%error, "{} stays until the next start", directory.display()),
         }
     }
 }
 
 impl Drop for Copy {
     fn drop(&mut self) {
-        if let Some(task) = &self.task {
-            task.abort();
-        }
+        self.task.abort();
     }
 }

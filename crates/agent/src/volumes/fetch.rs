@@ -1,28 +1,28 @@
 //! Copies volumes from the node that they move away from.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use icefield_api::{CopyFailure, CopyProgress, CopyState};
+use icefield_api::{CopyFailure, CopyProgress, CopyState, VolumeMetadata, VolumeOwner};
 use icefield_archive::ExactUnpackError;
 use icefield_client::{Http, HttpOptions, send_untrusted};
 use icefield_pki::ExpectedPeer;
-use icefield_plan::VolumeFetch;
+use icefield_plan::{Epoch, VolumeFetch, VolumeId};
 use icefield_spec::Bytes;
-use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use super::send::SIZE;
+use super::VolumeStore;
+use super::routes::SIZE;
 use super::space::{WhileSpace, free_for_copies};
 use crate::Security;
-use crate::data::Home;
+use crate::data::{Home, VolumeHome};
 
 /// The time in which the other node must send something. After that, the replica goes on there.
 const SILENCE: Duration = Duration::from_secs(20);
@@ -51,18 +51,30 @@ enum FailedAttempt {
     Failed(CopyFailure, String),
 }
 
-/// Copies volumes, and returns the state of the copy at the end. `report` is called with its progress.
+/// Returns the directory that a copy is in until it is complete.
+pub(super) fn staging_directory(home: &Home, id: VolumeId, epoch: Epoch) -> PathBuf {
+    home.incomplete_volumes().join(format!("{id}-{epoch}"))
+}
+
+/// Copies a volume, and returns the state of the copy at the end. `report` is called with its progress.
 pub(super) async fn fetch(
+    id: VolumeId,
     fetch: VolumeFetch,
-    home: Home,
+    store: VolumeStore,
     security: Security,
     report: impl Fn(CopyProgress),
 ) -> CopyState {
+    // Only a complete copy gets its final name.
+    match store.inspect(id) {
+        Some(stored) if stored.epoch() == Some(fetch.epoch) => return CopyState::Done,
+        Some(_) => return CopyState::Failed { reason: CopyFailure::Exists },
+        None => {}
+    }
     let begin = Instant::now();
     let mut heard = Instant::now();
     let mut breaks = 0;
     loop {
-        let gives_up = match attempt(&fetch, &home, &security, &report).await {
+        let gives_up = match attempt(id, &fetch, &store, &security, &report).await {
             Ok(()) => return CopyState::Done,
             Err(FailedAttempt::Unreachable(error)) => (heard.elapsed() > SILENCE).then_some(error),
             Err(FailedAttempt::NotReady) => {
@@ -88,12 +100,13 @@ pub(super) async fn fetch(
 }
 
 async fn attempt(
+    id: VolumeId,
     fetch: &VolumeFetch,
-    home: &Home,
+    store: &VolumeStore,
     security: &Security,
     report: &impl Fn(CopyProgress),
 ) -> Result<(), FailedAttempt> {
-    let url = format!("{}/v1/moving-volumes/{}", fetch.url, fetch.source);
+    let url = format!("{}/v1/moving-volumes/{id}/{}", fetch.url, fetch.epoch);
     let options = HttpOptions { separate_connections: true, ..HttpOptions::default() };
     let http = match security {
         Security::Plain(token) => Http::local(options, &token.of_node(fetch.from.as_str())),
@@ -112,15 +125,16 @@ async fn attempt(
     }
     let size = answer.headers().get(&SIZE).and_then(|size| size.to_str().ok()?.parse().ok());
     let total = size.ok_or_else(|| FailedAttempt::Broken("it does not say how large they are".into()))?;
-    let target = home.volume_folder(&fetch.folder);
-    let staged = home.incomplete_volumes().join(fetch.folder.as_str());
-    check_space(&home.volumes(), total)?;
+    let staged = staging_directory(store.home(), id, fetch.epoch);
+    let metadata = VolumeMetadata::new(id, fetch.epoch, VolumeOwner::of(&fetch.replica, false), fetch.key.clone());
+    check_space(&store.home().volumes(), total)?;
 
     let (near, far) = tokio::io::duplex(BUFFER);
     let body = StreamReader::new(answer.bytes_stream().map_err(io::Error::other));
     // If this task is cancelled, the archive ends early, and so does the thread that unpacks it.
     let far = SyncIoBridge::new(far);
-    let unpacking = spawn_blocking(move || unpack(far, &staged, &target));
+    let store = store.clone();
+    let unpacking = spawn_blocking(move || unpack(far, &staged, &store, &metadata));
     let pumped = pump(body, near, |copied| {
         report(CopyProgress { copied: Bytes::new(copied.min(total)), total: Bytes::new(total) });
     });
@@ -169,8 +183,13 @@ fn check_space(volumes: &Path, needed: u64) -> Result<(), FailedAttempt> {
     }
 }
 
-/// Unpacks an archive into the folder `staged`. If it is complete and safely on disk, the folder becomes `target`.
-fn unpack(archive: impl io::Read, staged: &Path, target: &Path) -> Result<(), FailedAttempt> {
+/// Unpacks an archive into the directory `staged`. If it is complete, the directory becomes the volume of `metadata`.
+fn unpack(
+    archive: impl io::Read,
+    staged: &Path,
+    store: &VolumeStore,
+    metadata: &VolumeMetadata,
+) -> Result<(), FailedAttempt> {
     let failed = |error: io::Error| {
         let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let reason = if is_full { CopyFailure::DiskFull } else { CopyFailure::Unwritable };
@@ -182,7 +201,8 @@ fn unpack(archive: impl io::Read, staged: &Path, target: &Path) -> Result<(), Fa
     }
     DirBuilder::new().recursive(true).mode(0o700).create(staged).map_err(failed)?;
     let archive = WhileSpace::new(archive, staged);
-    let unpacked = icefield_archive::unpack_exactly(archive, staged, None).map_err(|error| match error {
+    let names = [VolumeHome::DATA.to_owned()];
+    let unpacked = icefield_archive::unpack_exactly(archive, staged, Some(&names)).map_err(|error| match error {
         ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => failed(source),
         ExactUnpackError::Write { path, source } => failed(io::Error::new(source.kind(), format!("{path}: {source}"))),
         error => FailedAttempt::Broken(error.to_string()),
@@ -190,22 +210,5 @@ fn unpack(archive: impl io::Read, staged: &Path, target: &Path) -> Result<(), Fa
     if !unpacked.has_checksum {
         return Err(FailedAttempt::Broken("its end is missing".into()));
     }
-    settle(staged, target).map_err(failed)
-}
-
-/// Makes a complete folder `staged` the folder `target`, after all of its files are safely on disk.
-fn settle(staged: &Path, target: &Path) -> io::Result<()> {
-    syncfs(File::open(staged)?)?;
-    fs::rename(staged, target)?;
-    File::open(target.parent().unwrap_or(target))?.sync_all()
-}
-
-/// Exchanges the folder `staged`, whose files are safely on disk then, with `target`. A crash leaves the one or the other there.
-///
-/// # Errors
-/// The file system cannot exchange folders, or `target` is missing.
-pub(crate) fn exchange_folders(staged: &Path, target: &Path) -> io::Result<()> {
-    syncfs(File::open(staged)?)?;
-    renameat_with(CWD, staged, CWD, target, RenameFlags::EXCHANGE)?;
-    File::open(target.parent().unwrap_or(target))?.sync_all()
+    store.add_copy(staged, metadata).map_err(failed)
 }

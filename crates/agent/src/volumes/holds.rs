@@ -1,14 +1,14 @@
 //! Replicas that do not run for a while, because their volumes are copied or replaced.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use icefield_plan::{ReplicaId, VolumeFolder};
+use icefield_plan::{ReplicaId, VolumeId, VolumeSend};
 use icefield_spec::Name;
 use tokio::sync::{mpsc, watch};
 
+use super::VolumeStore;
 use crate::agent_loop::AgentEvent;
 
 /// The time that a replica may take to end.
@@ -19,32 +19,31 @@ const ENDING: Duration = Duration::from_secs(900);
 pub(crate) struct NodeVolumes {
     /// The volumes of the replicas that belong here.
     pub(crate) replicas: BTreeMap<ReplicaId, ReplicaVolumes>,
-    /// The volumes that move to another node, by folder.
-    pub(crate) sends: BTreeMap<VolumeFolder, SentVolumes>,
+    /// The volumes that move to another node.
+    pub(crate) sends: BTreeMap<VolumeId, SentVolume>,
 }
 
 /// The volumes of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReplicaVolumes {
-    pub(crate) folder: PathBuf,
-    /// The names of the volumes on the node's disk.
-    pub(crate) names: Vec<String>,
+    /// Those on the node's disk, by key.
+    pub(crate) ids: BTreeMap<Name, VolumeId>,
     /// True if the replica is held, and its process has ended.
     pub(crate) is_still: bool,
 }
 
-/// Volumes that move to another node.
+/// A volume that moves to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SentVolumes {
-    /// The node that may copy them.
-    pub(crate) to: Name,
-    /// True if their replica does not run, and will not.
+pub(crate) struct SentVolume {
+    pub(crate) send: VolumeSend,
+    /// True if its replica does not run, and will not.
     pub(crate) is_still: bool,
 }
 
 /// The connection between the agent's loop, which starts and stops replicas, and those who copy their volumes.
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeHolds {
+    store: VolumeStore,
     /// The replicas that must not run, each with the reason.
     held: Arc<Mutex<BTreeMap<ReplicaId, &'static str>>>,
     volumes: watch::Sender<NodeVolumes>,
@@ -70,8 +69,12 @@ pub(crate) enum HoldError {
 }
 
 impl VolumeHolds {
-    pub(crate) fn new(events: mpsc::UnboundedSender<AgentEvent>) -> Self {
-        Self { held: Arc::default(), volumes: watch::Sender::default(), events }
+    pub(crate) fn new(store: VolumeStore, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+        Self { store, held: Arc::default(), volumes: watch::Sender::default(), events }
+    }
+
+    pub(crate) const fn store(&self) -> &VolumeStore {
+        &self.store
     }
 
     /// Returns the volumes on this node, as the loop has last told them.
@@ -94,7 +97,7 @@ impl VolumeHolds {
     /// # Errors
     /// The replica has no volumes here, is held already, or does not end.
     pub(crate) async fn hold(&self, replica: &ReplicaId, reason: &'static str) -> Result<Hold, HoldError> {
-        let is_moving = |volumes: &NodeVolumes| volumes.sends.keys().any(|sent| volumes.folder(replica) == Some(sent));
+        let is_moving = |volumes: &NodeVolumes| volumes.sends.values().any(|sent| sent.send.replica == *replica);
         let mut volumes = self.volumes.subscribe();
         {
             let volumes = volumes.borrow_and_update();
@@ -108,7 +111,7 @@ impl VolumeHolds {
             held.insert(replica.clone(), reason);
         }
         let hold = Hold { holds: self.clone(), replica: replica.clone() };
-        self.publish();
+        self.notify();
         let is_still = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_none_or(|own| own.is_still);
         match tokio::time::timeout(ENDING, volumes.wait_for(is_still)).await {
             Ok(Ok(volumes)) if volumes.replicas.contains_key(replica) => {}
@@ -118,10 +121,10 @@ impl VolumeHolds {
         Ok(hold)
     }
 
-    /// Lets the loop look at the holds again.
-    fn publish(&self) {
+    /// Lets the loop look at the holds and the disk again.
+    pub(super) fn notify(&self) {
         // Sending fails only if the agent has ended.
-        let _ = self.events.send(AgentEvent::HoldsChanged);
+        let _ = self.events.send(AgentEvent::VolumesChanged);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, &'static str>> {
@@ -129,17 +132,9 @@ impl VolumeHolds {
     }
 }
 
-impl NodeVolumes {
-    /// Returns the name of the folder with the volumes of `replica`, if these are to move.
-    fn folder(&self, replica: &ReplicaId) -> Option<&VolumeFolder> {
-        let name = self.replicas.get(replica)?.folder.file_name()?;
-        self.sends.keys().find(|sent| name == sent.as_str())
-    }
-}
-
 impl Drop for Hold {
     fn drop(&mut self) {
         self.holds.lock().remove(&self.replica);
-        self.holds.publish();
+        self.holds.notify();
     }
 }

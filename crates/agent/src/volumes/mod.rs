@@ -1,21 +1,24 @@
-//! The volumes of replicas: their folders and owners, those that are mounted from elsewhere, their copies, and their removal.
+//! The volumes of replicas: those on the node's disk with their identity, those that are mounted from elsewhere, their owners, their
+//! copies, and their removal.
 
 mod copies;
+mod directories;
 mod fetch;
-pub(crate) mod folders;
 mod holds;
 mod mounts;
 mod owner;
 pub(crate) mod removal;
-pub(crate) mod send;
+pub(crate) mod routes;
 mod space;
+mod store;
 
 pub(crate) use copies::Copies;
-pub(crate) use fetch::exchange_folders;
-pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, SentVolumes, VolumeHolds};
+pub(crate) use directories::VolumeDirectories;
+pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, SentVolume, VolumeHolds};
 pub(crate) use mounts::{Mount, Mounter};
 pub(crate) use owner::change_owner_of_folders;
 pub(crate) use space::WhileSpace;
+pub(crate) use store::{Scan, VolumeStore, WantedVolume};
 
 /// The time for adding up the sizes of files. If there are so many that it takes longer, the result is too small.
 pub(crate) const MEASURING: std::time::Duration = std::time::Duration::from_secs(20);

@@ -6,22 +6,26 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use icefield_plan::VolumeId;
+
 use super::mounts::has_mounts;
-use crate::data::{Home, volume_lock};
+use crate::data::Home;
 use crate::process::RunLock;
 
-/// Removes the volumes in `folder`, which disappears at once. Its files are deleted in the background,
+/// Removes a volume, which disappears at once. Its files are deleted in the background,
 /// which may take a while.
 ///
 /// # Errors
-/// A process still uses the volumes, or something is mounted there: those files may be on another machine, and in use by others.
-pub(crate) fn remove(home: &Home, folder: PathBuf) -> Result<(), RemovalError> {
+/// A process still uses it, or something is mounted there: those files may be on another machine, and in use by others.
+pub(crate) fn remove(home: &Home, id: VolumeId) -> Result<(), RemovalError> {
+    let volume = home.volume(id);
+    let folder = volume.root().to_owned();
     let failed = |source: io::Error| RemovalError::Failed { folder: folder.clone(), source };
     match fs::symlink_metadata(&folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found.map_err(failed)?,
     };
-    let Some(_lock) = RunLock::take(&volume_lock(&folder)).map_err(failed)? else {
+    let Some(_lock) = RunLock::take(&volume.lock()).map_err(failed)? else {
         return Err(RemovalError::InUse { folder });
     };
     if has_mounts(&folder) {
@@ -78,21 +82,20 @@ pub(crate) fn delete_removed(home: &Home) {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use icefield_spec::Name;
-
     use super::*;
 
     #[test]
     fn what_is_removed_is_gone_at_once_and_then_deleted() {
         let root = tempfile::tempdir().unwrap();
-        let (home, id, bank) = (Home::new(root.path()), "db/0".parse().unwrap(), Name::new("bank").unwrap());
-        remove(&home, home.volumes_of(&id, false, None)).unwrap();
-        for namespace in [None, Some(&bank)] {
-            fs::create_dir_all(home.volumes_of(&id, false, namespace).join("data/deep")).unwrap();
+        let home = Home::new(root.path());
+        let [removed, kept] = [0, 1].map(|number| VolumeId::derive(&number));
+        remove(&home, removed).unwrap();
+        for id in [removed, kept] {
+            fs::create_dir_all(home.volume(id).data().join("deep")).unwrap();
         }
-        remove(&home, home.volumes_of(&id, false, None)).unwrap();
-        assert!(!home.volumes_of(&id, false, None).exists());
-        assert!(home.volumes_of(&id, false, Some(&bank)).join("data/deep").exists(), "another namespace keeps its own");
+        remove(&home, removed).unwrap();
+        assert!(!home.volume(removed).root().exists());
+        assert!(home.volume(kept).data().join("deep").exists());
         let start = Instant::now();
         while fs::read_dir(home.removed_volumes()).unwrap().next().is_some() {
             assert!(start.elapsed() < Duration::from_secs(10));

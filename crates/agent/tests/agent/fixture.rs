@@ -12,10 +12,13 @@ use icefield_agent::{
     Agent, AgentConfig, AgentError, EndedLogLimits, LogLimits, NixConfig, Security, ServiceUsers, Shutdown, Sources,
     Timings, kill_all,
 };
-use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState};
+use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};
 use icefield_pki::LocalToken;
-use icefield_plan::{Generation, GenerationNumber, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, ReplicaId};
-use icefield_spec::{Bytes, Cpu, Health, Millis, Probe, Run, Unit};
+use icefield_plan::{
+    Epoch, Generation, GenerationNumber, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId,
+    VolumeId,
+};
+use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
 use icefield_worker::TemplateWorker;
 
 use crate::stand_in::StandIn;
@@ -130,7 +133,28 @@ impl Fixture {
     }
 
     pub(crate) fn want_with_ports(&self, number: u64, replicas: &[Wanted<'_>]) {
-        self.cluster.offer(generation(number, replicas));
+        let generation = generation(number, replicas);
+        self.create_volumes(&generation.plan);
+        self.cluster.offer(generation);
+    }
+
+    /// Returns the directory of a replica's volume `data`.
+    pub(crate) fn volume(&self, replica: &str) -> PathBuf {
+        self.data().join("volumes").join(planned_volume(replica, &name("data")).id.to_string())
+    }
+
+    /// Puts the volumes of `plan` on the disk, as an earlier generation would have.
+    fn create_volumes(&self, plan: &NodePlan) {
+        for (replica, planned) in &plan.replicas {
+            for (key, PlannedVolume { id, epoch, .. }) in &planned.volumes {
+                let directory = self.data().join("volumes").join(id.to_string());
+                if !directory.exists() {
+                    std::fs::create_dir_all(directory.join("data")).unwrap();
+                    let metadata = VolumeMetadata::new(*id, *epoch, VolumeOwner::of(replica, false), key.clone());
+                    std::fs::write(directory.join("volume.json"), serde_json::to_vec(&metadata).unwrap()).unwrap();
+                }
+            }
+        }
     }
 
     /// Returns the report on `replica` once `is` accepts it.
@@ -162,6 +186,10 @@ fn report_of<'a>(beat: &'a Heartbeat, replica: &str) -> Option<&'a ReplicaReport
     beat.replicas.iter().find(|report| report.replica.to_string() == replica)
 }
 
+fn planned_volume(replica: &str, key: &Name) -> PlannedVolume {
+    PlannedVolume { id: VolumeId::derive(&(replica, key)), epoch: Epoch::FIRST, preparation: None }
+}
+
 pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
     let mut plan = NodePlan {
         schema: PLAN_SCHEMA,
@@ -175,6 +203,7 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         replicas: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
+        recovering: false,
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
         mesh: None,
@@ -182,22 +211,13 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         receiver: None,
     };
     for (id, unit, ports) in replicas {
+        let volumes = unit.local_volumes().map(|key| (key.clone(), planned_volume(id, key))).collect();
         let id: ReplicaId = id.parse().unwrap();
         let revision = unit.revision();
         plan.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
-        plan.replicas.insert(
-            id,
-            PlannedReplica {
-                revision,
-                ports,
-                volumes: None,
-                folder: None,
-                restart: 0,
-                uses: BTreeMap::new(),
-                size: None,
-            },
-        );
+        plan.replicas
+            .insert(id, PlannedReplica { revision, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None });
     }
     Generation::new(GenerationNumber::new(number), plan)
 }
@@ -234,6 +254,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         systemd: None,
         guests: Default::default(),
         dns: None,
+        host: Default::default(),
         clock: None,
     }
 }

@@ -11,9 +11,9 @@ use crate::runner::tests;
 
 tests![
     a_check_decides_over_healthy,
-    a_replica_that_turns_unhealthy_is_restarted,
-    a_replica_that_never_is_healthy_is_restarted,
-    a_web_server_is_asked_over_http,
+    a_replica_that_fails_its_liveness_check_is_restarted,
+    a_replica_that_never_is_alive_is_restarted,
+    a_web_server_that_is_not_ready_is_not_restarted,
     much_output_of_a_check_is_no_harm,
     a_slow_check_is_killed_with_all_that_it_started,
     a_check_leaves_nothing_behind,
@@ -33,12 +33,12 @@ async fn a_check_decides_over_healthy() {
     assert_eq!((healthy.pid, healthy.message), (waiting.pid, None));
 }
 
-async fn a_replica_that_turns_unhealthy_is_restarted() {
+async fn a_replica_that_fails_its_liveness_check_is_restarted() {
     let fixture = Fixture::running().await;
     let well = fixture.path("well");
     // A new process becomes healthy again.
     let mut unit = sh(&format!("echo > {}; exec sleep 1000", well.display()));
-    unit.health = Some(check(&format!("test -e {}", well.display())));
+    unit.liveness = Some(check(&format!("test -e {}", well.display())));
     fixture.want(1, &[("web/0", &unit)]);
     let before = fixture.healthy("web/0").await;
     std::fs::remove_file(&well).unwrap();
@@ -47,17 +47,17 @@ async fn a_replica_that_turns_unhealthy_is_restarted() {
         .await;
     assert_eq!(after.restarts, 1);
     let message = after.message.unwrap();
-    assert_eq!(message, "started anew after: unhealthy: sh ended with exit status: 1, 2 times in a row");
+    assert_eq!(message, "restarted after: liveness check failed 2 times in a row: sh ended with exit status: 1");
 }
 
-async fn a_replica_that_never_is_healthy_is_restarted() {
+async fn a_replica_that_never_is_alive_is_restarted() {
     let fixture = Fixture::running().await;
     let mut unit = exec(&["sleep", "1000"]);
-    unit.health = Some(Health { grace: Millis::new(300), ..check("exit 1") });
+    unit.liveness = Some(Health { grace: Millis::new(300), ..check("exit 1") });
     fixture.want(1, &[("web/0", &unit)]);
     let before = fixture.report("web/0", |report| report.pid.is_some()).await.pid;
     // A grace period can end before the first check does, and the report of a failure is soon replaced.
-    let expected = Some("not healthy within 300ms: sh ended with exit status: 1");
+    let expected = Some("liveness check did not pass within 300ms: sh ended with exit status: 1");
     fixture
         .report("web/0", |report| {
             report.restarts > 0 && report.state == ReplicaState::Failed && report.message.as_deref() == expected
@@ -66,7 +66,7 @@ async fn a_replica_that_never_is_healthy_is_restarted() {
     fixture.report("web/0", |report| report.pid.is_some() && report.pid != before).await;
 }
 
-async fn a_web_server_is_asked_over_http() {
+async fn a_web_server_that_is_not_ready_is_not_restarted() {
     require::program("python3");
     let fixture = Fixture::running().await;
     let free = free_port();
@@ -80,12 +80,10 @@ async fn a_web_server_is_asked_over_http() {
     fixture.want_with_ports(1, &[("web/0", &unit, &[("http", free)])]);
     let before = fixture.healthy("web/0").await;
     std::fs::remove_file(&page).unwrap();
-    fixture.report("web/0", |report| report.restarts > 0).await;
+    let unready = fixture.report("web/0", |report| report.state == ReplicaState::Unhealthy).await;
+    assert_eq!(unready.message.as_deref(), Some("GET /page answered 404"));
     std::fs::write(&page, "hello").unwrap();
-    let after = fixture.report("web/0", |report| report.state == ReplicaState::Healthy && report.restarts > 0).await;
-    assert_ne!(after.pid, Some(before));
-    let message = after.message.unwrap();
-    assert_eq!(message, "started anew after: unhealthy: GET /page answered 404, 2 times in a row");
+    assert_eq!(fixture.healthy("web/0").await, before);
 }
 
 async fn much_output_of_a_check_is_no_harm() {

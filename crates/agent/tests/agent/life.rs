@@ -68,7 +68,7 @@ async fn a_killed_replica_is_restarted() {
     let before = fixture.healthy("web/0").await;
     signal(before, "KILL");
     let after = fixture.report("web/0", |report| report.pid.is_some_and(|pid| pid != before)).await;
-    assert_eq!((after.restarts, after.message.as_deref()), (1, Some("started anew after: killed by SIGKILL")));
+    assert_eq!((after.restarts, after.message.as_deref()), (1, Some("restarted after: killed by SIGKILL")));
     assert!(runs(after.pid.unwrap()) && !runs(before));
 }
 
@@ -216,7 +216,7 @@ async fn a_volume_outlives_its_replica() {
     unit.volumes.insert(name("data"), icefield_spec::Volume::default());
     fixture.want(1, &[("db/2", &unit)]);
     fixture.healthy("db/2").await;
-    let runs = fixture.data().join("volumes/db-2/data/runs");
+    let runs = fixture.volume("db/2").join("data/runs");
     until("it wrote", || runs.exists()).await;
     fixture.want(2, &[]);
     until("it is gone", || !fixture.replica_path("db/2", "work").exists()).await;

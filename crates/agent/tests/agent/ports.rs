@@ -13,6 +13,7 @@ use crate::runner::tests;
 
 tests![
     a_port_that_is_in_use_is_named,
+    a_replica_waits_for_the_port_of_one_that_is_stopping,
     what_took_the_port_of_a_restarting_agent_is_killed,
     what_took_the_port_of_a_restarting_replica_is_killed,
     failures_count_on_when_another_agent_takes_over,
@@ -48,6 +49,25 @@ async fn a_port_that_is_in_use_is_named() {
     drop(listener);
     fixture.healthy("web/0").await;
     fixture.cluster.heartbeat(|beat| !beat.foreign_ports.contains(&port)).await;
+}
+
+async fn a_replica_waits_for_the_port_of_one_that_is_stopping() {
+    let fixture = Fixture::running().await;
+    let port = free_port();
+    let mut old = sh(&format!("trap '' TERM; exec python3 -m http.server -b 127.0.0.1 {port}"));
+    let mut new = exec(&["sleep", "1000"]);
+    for unit in [&mut old, &mut new] {
+        unit.ports = BTreeMap::from([(name("http"), Port::Dynamic)]);
+    }
+    fixture.want_with_ports(1, &[("api/2", &old, &[("http", port)])]);
+    let stopping = fixture.healthy("api/2").await;
+    until("it has the port", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()).await;
+    fixture.want_with_ports(2, &[("web/2", &new, &[("http", port)])]);
+    let waiting = fixture.report("web/2", |report| report.message.is_some()).await;
+    assert_eq!(waiting.message, Some(format!("waits for port {port}, until api/2 has stopped").into()));
+    signal(stopping, "KILL");
+    let report = fixture.report("web/2", |report| report.state == ReplicaState::Healthy).await;
+    assert_eq!(report.restarts, 0);
 }
 
 async fn what_took_the_port_of_a_restarting_agent_is_killed() {

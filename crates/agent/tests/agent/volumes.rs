@@ -1,16 +1,16 @@
-//! Tests that only one replica uses a volume at a time.
+//! Tests that a replica starts only on its planned volumes, and that only one uses them at a time.
 
 use icefield_agent::Shutdown;
 use icefield_api::ReplicaState;
-use icefield_plan::{Generation, GenerationNumber};
+use icefield_plan::{Generation, GenerationNumber, Preparation};
 use icefield_spec::{Millis, Volume, VolumeSource};
 
-use crate::fixture::{Fixture, exec, generation, name, sh, until};
+use crate::fixture::{Fixture, exec, generation, name, until};
 use crate::runner::tests;
 
 tests![
     a_volume_that_is_in_use_is_not_used_twice,
-    each_namespace_finds_its_own_volumes,
+    a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_replacement,
     a_mount_that_cannot_be_made_says_what_is_missing,
 ];
 
@@ -21,8 +21,7 @@ async fn a_volume_that_is_in_use_is_not_used_twice() {
     fixture.want(1, &[("db/0", &unit)]);
     fixture.healthy("db/0").await;
     // This has the effect of a copied data folder, or of two agents for one node: another supervisor wants the same volume.
-    let (volumes, replicas) = (fixture.data().join("volumes"), fixture.data().join("replicas"));
-    assert!(volumes.join("db-0.lock").exists());
+    let replicas = fixture.data().join("replicas");
     std::fs::rename(&replicas, fixture.path("elsewhere")).unwrap();
     fixture.shut_down(Shutdown::Leave).await;
     fixture.start().await;
@@ -34,25 +33,30 @@ async fn a_volume_that_is_in_use_is_not_used_twice() {
     until("its folder is there again", || replicas.join("db-0").exists()).await;
 }
 
-async fn each_namespace_finds_its_own_volumes() {
-    let fixture = Fixture::running().await;
-    let mut unit = sh("ls $VOLUME_DATA > $VOLUME_DATA/found; touch $VOLUME_DATA/kept; exec sleep 1000");
+async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_replacement() {
+    let mut fixture = Fixture::running().await;
+    let mut unit = exec(&["sleep", "1000"]);
     unit.volumes.insert(name("data"), Volume::default());
-    // The service is removed in between, so each time another service has the same name and the same unit.
-    let turns =
-        [(None, "found\n"), (Some("bank"), "found\n"), (Some("shop"), "found\n"), (Some("bank"), "found\nkept\n")];
-    let mut before = 0;
-    for (number, (namespace, expected)) in (1..).zip(turns) {
-        let mut plan = generation(number, &[("db/0", &unit, &[])]).plan;
-        plan.replicas.values_mut().for_each(|replica| replica.volumes = namespace.map(name));
-        fixture.cluster.offer(Generation::new(GenerationNumber::new(number), plan));
-        let report = fixture.report("db/0", |report| report.pid.is_some_and(|pid| pid != before)).await;
-        before = report.pid.unwrap();
-        let folder = namespace.map_or("db-0".to_owned(), |namespace| format!("{namespace}.db-0"));
-        let data = fixture.data().join("volumes").join(folder).join("data");
-        let found = || std::fs::read_to_string(data.join("found")).unwrap_or_default();
-        until(&format!("{namespace:?} finds {expected:?}"), || data.join("kept").exists() && found() == expected).await;
+    let ready = generation(2, &[("db/0", &unit, &[])]);
+    let mut creating = ready.plan.clone();
+    for volume in creating.replicas.values_mut().flat_map(|replica| replica.volumes.values_mut()) {
+        volume.preparation = Some(Preparation::Create);
     }
+    fixture.cluster.offer(Generation::new(GenerationNumber::new(1), creating));
+    let beat =
+        fixture.cluster.heartbeat(|beat| beat.inventory.as_ref().is_some_and(|disk| disk.volumes.len() == 1)).await;
+    assert!(beat.replicas.iter().all(|report| report.pid.is_none()), "{beat:#?}");
+    fixture.cluster.offer(ready);
+    fixture.healthy("db/0").await;
+
+    fixture.shut_down(Shutdown::Stop).await;
+    std::fs::rename(fixture.volume("db/0"), fixture.path("away")).unwrap();
+    fixture.start().await;
+    let says_why = |message: &icefield_api::Line| message.contains("its directory is missing");
+    let waiting = fixture.report("db/0", |report| report.message.as_ref().is_some_and(says_why)).await;
+    assert!(waiting.pid.is_none() && !fixture.volume("db/0").exists(), "{waiting:#?}");
+    std::fs::rename(fixture.path("away"), fixture.volume("db/0")).unwrap();
+    fixture.healthy("db/0").await;
 }
 
 async fn a_mount_that_cannot_be_made_says_what_is_missing() {

@@ -11,21 +11,23 @@ use tar::{Builder, EntryType, Header};
 use super::attributes;
 use super::checksum::{SummedWriter, append_checksum};
 
-/// Writes an archive of the folders `names` in `root`, which nothing may change meanwhile. Sockets and devices are left out.
+/// Writes an archive of `directories`, which nothing may change meanwhile. Each is given by its name in the archive and its path.
+/// Sockets and devices are left out.
 ///
 /// # Errors
 /// A file cannot be read, or `to` cannot be written.
-pub fn pack_exactly<N: AsRef<Path>>(root: &Path, names: &[N], to: impl Write) -> io::Result<()> {
+pub fn pack_exactly(directories: &[(&str, &Path)], to: impl Write) -> io::Result<()> {
     let mut packer = Packer { archive: Builder::new(SummedWriter::new(to)), linked: HashMap::new() };
-    let mut waiting: Vec<PathBuf> = names.iter().map(|name| name.as_ref().to_owned()).collect();
-    while let Some(name) = waiting.pop() {
-        let path = root.join(&name);
+    let mut waiting: Vec<(PathBuf, PathBuf)> =
+        directories.iter().map(|(name, path)| (name.into(), path.into())).collect();
+    while let Some((name, path)) = waiting.pop() {
         let within = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let data = path.symlink_metadata().map_err(within)?;
         packer.add(&path, &name, &data).map_err(within)?;
         if data.is_dir() {
             for entry in fs::read_dir(&path).map_err(within)? {
-                waiting.push(name.join(entry.map_err(within)?.file_name()));
+                let file = entry.map_err(within)?.file_name();
+                waiting.push((name.join(&file), path.join(&file)));
             }
         }
     }
@@ -33,14 +35,14 @@ pub fn pack_exactly<N: AsRef<Path>>(root: &Path, names: &[N], to: impl Write) ->
     packer.archive.into_inner()?.flush()
 }
 
-/// Returns the space that the files in the folders `names` in `root` take, in bytes. After `limit`, it returns what it has found so far.
+/// Returns the space that the files in `directory` take, in bytes. After `limit`, it returns what it has found so far.
 ///
 /// # Errors
 /// A folder cannot be read.
-pub fn size_of<N: AsRef<Path>>(root: &Path, names: &[N], limit: Duration) -> io::Result<u64> {
+pub fn size_of(directory: &Path, limit: Duration) -> io::Result<u64> {
     /// The bytes of a block that [`Metadata::blocks`] counts.
     const BLOCK: u64 = 512;
-    let mut waiting: Vec<PathBuf> = names.iter().map(|name| root.join(name)).collect();
+    let mut waiting = vec![directory.to_owned()];
     let (mut size, begin): (u64, _) = (0, Instant::now());
     while let Some(path) = waiting.pop().filter(|_| begin.elapsed() < limit) {
         match path.symlink_metadata() {

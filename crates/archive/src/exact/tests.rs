@@ -15,7 +15,7 @@ const NAMES: [&str; 1] = ["data"];
 
 fn packed(root: &Path) -> Vec<u8> {
     let mut archive = Vec::new();
-    pack_exactly(root, &NAMES, &mut archive).unwrap();
+    pack_exactly(&[("data", &root.join("data"))], &mut archive).unwrap();
     archive
 }
 
@@ -81,7 +81,7 @@ fn a_copy_equals_the_original_in_everything() {
     let value = lgetxattr(from.join("data/sparse"), "user.note", &mut before[..]).ok();
     assert_eq!(lgetxattr(to.join("data/sparse"), "user.note", &mut after[..]).ok(), value);
     assert_eq!(before, after);
-    assert!(size_of(&from, &NAMES, Duration::MAX).unwrap() < 1 << 20);
+    assert!(size_of(&from.join("data"), Duration::MAX).unwrap() < 1 << 20);
 }
 
 #[test]

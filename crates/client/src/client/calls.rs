@@ -17,7 +17,7 @@ use icefield_api::{
     JoinRequest, NodeAction, NodeHistory, NodeStatus, NoteAnswer, NoteRequest, PastGeneration, PlanReport,
     RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RolloutAction, RolloutAnswer,
     RolloutHistory, ScaleAnswer, ScaleRequest, ServerMove, Servers, ServiceEndpoints, ServiceExplanation, Status,
-    Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, Volumes,
+    Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, VolumeRemoval, Volumes,
 };
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Name, ServiceName, Spec};
@@ -126,23 +126,23 @@ impl Client {
         self.call(SteerBaseRollout, [base], &action).await
     }
 
-    /// Returns the volumes on nodes' own disks, including those that were left behind.
+    /// Returns the volumes on nodes' own disks, including orphaned ones.
     pub async fn volumes(&self) -> Result<Volumes, ClientError> {
         self.call(ListVolumes, [], &()).await
     }
 
-    /// Lets a replica start elsewhere, with empty volumes.
+    /// Gives up the data of a replica or job, which gets empty volumes.
     pub async fn release_volumes(&self, owner: &VolumeOwner) -> Result<Volumes, ClientError> {
         self.call(ReleaseVolumes, [], &VolumeRelease { owner: owner.clone() }).await
     }
 
-    /// Chooses the volumes that an owner gets back when it is declared again.
+    /// Chooses the copies on one node as the data of their owner.
     pub async fn use_volumes(&self, volumes: &VolumeChoice) -> Result<Volumes, ClientError> {
         self.call(UseVolumes, [], volumes).await
     }
 
-    /// Removes volumes that were left behind.
-    pub async fn remove_volumes(&self, volumes: &VolumeChoice) -> Result<Volumes, ClientError> {
+    /// Deletes orphaned volumes.
+    pub async fn remove_volumes(&self, volumes: &VolumeRemoval) -> Result<Volumes, ClientError> {
         self.call(RemoveVolumes, [], volumes).await
     }
 

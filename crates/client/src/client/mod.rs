@@ -10,6 +10,7 @@ mod closure_peers;
 mod error;
 mod heartbeat_stream;
 mod logs;
+mod node_addresses;
 mod packages;
 mod request;
 mod retry;

@@ -1,8 +1,8 @@
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use icefield_fs::write_private;
 use icefield_pki::{Bundle, Credential, PeerPolicy, PkiError, TokenId};
 use serde::de::DeserializeOwned;
 
@@ -83,7 +83,7 @@ impl IdentityFolder {
     /// Records the id of the token that the identity was issued for.
     pub(super) fn note_token(&self, token: TokenId) -> Result<(), IdentityError> {
         let path = self.joined();
-        write_secret(&path, format!("{token}\n").as_bytes()).map_err(|source| IdentityError::Io { path, source })
+        write_private(&path, format!("{token}\n").as_bytes()).map_err(|source| IdentityError::Io { path, source })
     }
 
     fn bundle(&self) -> PathBuf {
@@ -134,7 +134,7 @@ impl IdentityFolder {
     /// A file cannot be written.
     pub fn save(&self, content: &KeyringContent) -> Result<(), IdentityError> {
         let write = |path: PathBuf, text: &str| {
-            write_secret(&path, text.as_bytes()).map_err(|source| IdentityError::Io { path, source })
+            write_private(&path, text.as_bytes()).map_err(|source| IdentityError::Io { path, source })
         };
         fs::create_dir_all(&self.path).map_err(|source| IdentityError::Io { path: self.path.clone(), source })?;
         // The bundle is written first, so that an identity never exists without trusted authorities.
@@ -162,26 +162,10 @@ fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     }
 }
 
-/// Writes a file that only its owner can read. After a crash it has either its old or its new content.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn write_secret(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    let draft = PathBuf::from(draft);
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-    // A file that a crash has left may have other permissions.
-    file.set_permissions(Permissions::from_mode(0o600))?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use std::time::Duration;
 
     use icefield_api::KnownServer;

@@ -3,10 +3,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_api::{EnrolAnswer, EnrolRequest};
+use icefield_fs::write_private;
 use icefield_pki::{Credential, Identity, JoinToken, KeyPair, PkiError, SigningRequest, joining_config};
 use icefield_spec::MachineFacts;
 
-use super::{IdentityError, IdentityFolder, KeyringContent, write_secret};
+use super::{IdentityError, IdentityFolder, KeyringContent};
 use crate::{Client, ClientError, Http, HttpOptions};
 
 /// The reason why a machine has not joined.
@@ -108,7 +109,7 @@ fn begin(path: &Path) -> Result<(KeyPair, SigningRequest), JoinError> {
     let folder = path.parent().map_or(Ok(()), fs::create_dir_all);
     let text = format!("{}{}", key.to_pem(), request.as_pem());
     folder
-        .and_then(|()| write_secret(path, text.as_bytes()))
+        .and_then(|()| write_private(path, text.as_bytes()))
         .map_err(|source: io::Error| JoinError::Identity(IdentityError::Io { path: path.to_owned(), source }))?;
     Ok((key, request))
 }

@@ -17,7 +17,7 @@ use icefield_pki::{
     server_config,
 };
 
-pub use self::folder::{IdentityError, IdentityFolder, write_secret};
+pub use self::folder::{IdentityError, IdentityFolder};
 pub use self::join::{Applicant, JoinError, join};
 pub use self::keeper::Keeper;
 pub(crate) use self::survey::without_removed;

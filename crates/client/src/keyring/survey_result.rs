@@ -44,6 +44,8 @@ pub struct SurveyResult {
     pub servers: Vec<KnownServer>,
     /// The log index of the last change of servers that `servers` includes.
     pub as_of: LogIndex,
+    /// The URLs of the servers that any answer names. A false server may have made them up.
+    pub mentioned: BTreeSet<String>,
     /// The number of answers that is enough.
     most: usize,
     /// The revoked certificates, from each answer.
@@ -72,8 +74,11 @@ impl SurveyResult {
         Self::of_some(asked, known, known.len(), others).await
     }
 
-    /// Asks the servers with the URLs `known`, which are `count` servers, or `others` if none of those answers.
-    async fn of_some<A: AskServers>(
+    /// Asks the servers with the URLs `known`, or `others` if none of those answers. A majority of `count` servers is enough.
+    ///
+    /// # Errors
+    /// No answer can be trusted.
+    pub async fn of_some<A: AskServers>(
         asked: &A,
         known: &[String],
         count: usize,
@@ -102,11 +107,12 @@ impl SurveyResult {
         let needed = if by_majority { most } else { answers.len().max(1) };
         let lists: Vec<&[KnownServer]> = answers.iter().map(|answer| usable(&answer.servers)).collect();
         let servers = elected(&lists, needed);
+        let mentioned = lists.iter().copied().flatten().map(|server| server.url.clone()).collect();
         let mut changes: Vec<LogIndex> = answers.iter().map(|answer| answer.as_of).collect();
         changes.sort_by_key(|change| Reverse(*change));
         let as_of = changes.get(needed - 1).copied().unwrap_or_default();
         let (answered, revoked) = answers.into_iter().map(|answer| (answer.from, answer.revoked)).unzip();
-        Self { answered, by_majority, servers, as_of, most, revoked }
+        Self { answered, by_majority, servers, as_of, mentioned, most, revoked }
     }
 
     /// Returns the servers to remember from now on. `known` are those remembered so far.

@@ -9,6 +9,8 @@ use icefield_spec::{Millis, Timestamp};
 pub(super) struct Budget {
     events: RateLimit,
     records: RateLimit,
+    /// Counts the unexpected changes of its volumes.
+    pub(super) volumes: RateLimit,
     /// Counts the changes of its clock to a worse grade. They are never delayed, but better grades wait while this is used up.
     pub(super) worse_clocks: RateLimit,
     /// The number of events that were dropped since the last one that was recorded.
@@ -27,6 +29,7 @@ impl Budget {
         Self {
             events: RateLimit::new(Self::EVENTS, now),
             records: RateLimit::new(Self::RECORDS, now),
+            volumes: RateLimit::new(Self::RECORDS, now),
             worse_clocks: RateLimit::new(Self::WORSE_CLOCKS, now),
             dropped: 0,
         }

@@ -40,7 +40,8 @@ impl Observations {
     pub fn take_changed_services(&mut self, before: &State, after: &State) -> Option<BTreeSet<ServiceName>> {
         let ChangedServices { mut services, mut nodes, is_all } = std::mem::take(&mut self.changed);
         let spec = |state: &State| state.spec.as_ref().map(Arc::as_ptr);
-        if is_all || spec(before) != spec(after) {
+        let is_recovering = before.recovery.is_some() || after.recovery.is_some();
+        if is_all || is_recovering || spec(before) != spec(after) {
             return None;
         }
         if before.basis != after.basis || before.risks != after.risks {

@@ -19,6 +19,7 @@ mod returns;
 #[cfg(test)]
 pub(crate) mod sample;
 mod servers;
+mod spread_rounds;
 mod traffic;
 mod transition;
 
@@ -26,8 +27,8 @@ pub use expected_loads::ExpectedLoads;
 pub(crate) use foreign_ports::ForeignPorts;
 pub(crate) use health::Health;
 pub(crate) use node_observation::NodeObservation;
-pub use observations::Observations;
 pub(crate) use observations::is_healthy;
+pub use observations::{FindingSource, Observations};
 pub use reach::{ReachRefusal, check_reach};
 pub use registration::{is_removed, registration};
 pub(crate) use returns::Returns;

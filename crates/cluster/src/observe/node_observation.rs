@@ -3,10 +3,10 @@ use std::sync::Arc;
 
 use icefield_api::{
     AgentUrl, ClockReport, CopyState, FullDisk, Heartbeat, Line, LogSinkTrouble, ReplicaReport, SystemReport,
-    VolumeCopy,
+    VolumeCopy, VolumeInventory,
 };
 use icefield_placement::ReplicaId;
-use icefield_plan::{GenerationNumber, VolumeFolder};
+use icefield_plan::{Epoch, GenerationNumber, VolumeId};
 use icefield_spec::{Millis, Revision, ServiceName, Timestamp};
 
 use super::predecessors::Predecessors;
@@ -52,6 +52,8 @@ pub(crate) struct NodeObservation {
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on it, but whose logs it still has.
     pub(crate) ended_logs: Vec<ReplicaId>,
+    /// The data on it, once its agent has read its disk.
+    pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that it copies from other nodes.
     pub(crate) copies: Vec<VolumeCopy>,
     /// The log sinks that do not get all of its output.
@@ -101,6 +103,7 @@ impl NodeObservation {
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
             killed: heartbeat.killed,
             ended_logs: heartbeat.ended_logs,
+            inventory: heartbeat.inventory.map(Arc::new),
             copies: heartbeat.copies,
             log_sinks: heartbeat.log_sinks,
             clock: heartbeat.clock.map(Arc::new),
@@ -133,9 +136,9 @@ impl NodeObservation {
         self.recent_gap.longest(now)
     }
 
-    /// Returns the state of the copy in `folder`; `None` if the node has not begun with it.
-    pub(crate) fn copy(&self, folder: &VolumeFolder) -> Option<&CopyState> {
-        self.copies.iter().find(|copy| copy.folder == *folder).map(|copy| &copy.state)
+    /// Returns the state of a volume's copy with this epoch; `None` if the node has not begun with it.
+    pub(crate) fn copy(&self, id: VolumeId, epoch: Epoch) -> Option<&CopyState> {
+        self.copies.iter().find(|copy| copy.id == id && copy.epoch == epoch).map(|copy| &copy.state)
     }
 
     /// Returns for how long it has been silent at `now`, without the time in which this server was deaf.
@@ -163,6 +166,7 @@ impl NodeObservation {
             && self.message == other.message
             && self.system == other.system
             && self.log_sinks == other.log_sinks
+            && self.inventory == other.inventory
             && ClockReport::are_alike(self.clock.as_deref(), other.clock.as_deref())
             && self.replicas.len() == other.replicas.len()
             && self.replicas.values().zip(other.replicas.values()).all(|(a, b)| {
@@ -171,6 +175,7 @@ impl NodeObservation {
                     && a.state == b.state
                     && a.pid == b.pid
                     && a.restarts == b.restarts
+                    && a.crash_loop == b.crash_loop
                     && a.message == b.message
             })
     }

@@ -1,13 +1,16 @@
+mod findings;
+mod inventories;
 mod silence;
 mod vouching;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_api::{Alive, EventKind, Heartbeat, Line, ReplicaReport, ReplicaState};
+use icefield_api::{Alive, Condition, EventKind, Heartbeat, Line, ReplicaReport, ReplicaState};
 use icefield_placement::{Exclusion, ReplicaId, Unplaced};
 use icefield_spec::{Millis, Name, Timestamp};
 
+pub use self::findings::FindingSource;
 use self::vouching::Session;
 use super::budget::Budget;
 use super::endpoint_changes::ChangedServices;
@@ -35,6 +38,7 @@ pub struct Observations {
     pub(super) deaf: Millis,
     lateness: RecentGap,
     index: u64,
+    inventory_revision: u64,
     pub(super) nodes: BTreeMap<Name, NodeObservation>,
     /// The usual gap between heartbeats in the fleet, as last computed by [`Self::measure_gaps`].
     usual: Millis,
@@ -51,10 +55,12 @@ pub struct Observations {
     /// The log budgets of the nodes that have used some of theirs.
     budgets: BTreeMap<Name, Budget>,
     notes: Vec<Note>,
+    findings: BTreeMap<FindingSource, Vec<Condition>>,
     events: Vec<(EventKind, String, String)>,
     pub(super) watch: ServerObservations,
     /// The CPU that replicas are expected to use, as learned from the history.
     pub loads: super::ExpectedLoads,
+    pub(crate) spread_rounds: super::spread_rounds::SpreadRounds,
 }
 
 /// An event about a replica. It is recorded only if the replica is placed on that node.
@@ -75,6 +81,7 @@ impl Observations {
             lateness: RecentGap::default(),
             // Starting from the time makes the index higher than any that an earlier leader has given.
             index: now.millis(),
+            inventory_revision: 0,
             nodes: BTreeMap::new(),
             usual: Millis::default(),
             pace: Millis::default(),
@@ -87,9 +94,11 @@ impl Observations {
             event_limits: BTreeMap::new(),
             budgets: BTreeMap::new(),
             notes: Vec::new(),
+            findings: BTreeMap::new(),
             events: Vec::new(),
             watch: ServerObservations::default(),
             loads: super::ExpectedLoads::default(),
+            spread_rounds: Default::default(),
         }
     }
 
@@ -125,6 +134,9 @@ impl Observations {
         let before = self.nodes.get(node);
         let observed = NodeObservation::new(heartbeat, now, self.deaf, before);
         self.changed.note(node, before, &observed);
+        if before.and_then(|before| before.inventory.as_ref()) != observed.inventory.as_ref() {
+            self.inventory_revision += 1;
+        }
         let visible = !before.is_some_and(|before| before.looks_like(&observed));
         let drift = |observed: &NodeObservation| {
             observed.system.as_ref().map(|system| system.drift.clone()).unwrap_or_default()

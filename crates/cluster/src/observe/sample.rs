@@ -29,6 +29,7 @@ pub(crate) fn report(text: &str, version: &str, state: ReplicaState, since: u64)
         restarts: 0,
         message: None,
         memory_kills: 0,
+        crash_loop: false,
         exit: None,
     }
 }

@@ -48,6 +48,7 @@ mod tests {
             restarts,
             message: message.map(Into::into),
             memory_kills: 0,
+            crash_loop: false,
             exit: None,
         }
     }

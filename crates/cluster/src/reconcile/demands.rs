@@ -40,7 +40,8 @@ impl Demands {
         service: &Service,
         record: &ServiceRecord,
     ) -> Vec<Demand> {
-        let ties = wanted.nodes(name).or_else(|| state.ties.service(name.as_str()));
+        let pins = state.volumes.pins(name);
+        let ties = Some(wanted.nodes(name).unwrap_or(&pins));
         let mut alike: BTreeMap<(bool, Revision), Vec<ReplicaIndex>> =
             BTreeMap::from([((false, record.target), Vec::new())]);
         if record.rollout.is_over() {
@@ -62,6 +63,7 @@ impl Demands {
                     cpu,
                     memory,
                     beside,
+                    optional: beside && service.update.prefer_surge,
                     had_reservation: state.reservations.claimed.contains(name),
                     ..self.demand(revision, &planned.unit, service, indexes, ties)
                 });

@@ -103,7 +103,10 @@ pub(super) fn nodes_of(
     service: &Service,
 ) -> BTreeMap<ReplicaIndex, Name> {
     let nodes = engine.daemon_ties(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
-    let Some(tied) = state.ties.service(name.as_str()) else { return nodes };
+    let tied = state.volumes.pins(name);
+    if tied.is_empty() {
+        return nodes;
+    }
     let before: BTreeMap<&Name, ReplicaIndex> = tied.iter().map(|(index, node)| (node, *index)).collect();
     let mut taken: BTreeSet<ReplicaIndex> = tied.keys().copied().collect();
     let mut settled = BTreeMap::new();
@@ -205,9 +208,9 @@ mod tests {
         lease(&mut sample, "n2", false);
         sample.done(Command::Node { at: time(0), node: name("n2"), action: NodeAction::Uncordon });
         assert_eq!(settle(&mut sample), "1 on n2, 2 on n3");
-        // The indexes of nodes that are no longer declared are free.
+        // The index of a node that is no longer declared stays with its data.
         sample.register("n4", "10.0.0.4");
         sample.apply(&daemon(&["n2", "n3", "n4"], true));
-        assert_eq!(settle(&mut sample), "0 on n4, 1 on n2, 2 on n3");
+        assert_eq!(settle(&mut sample), "1 on n2, 2 on n3, 3 on n4");
     }
 }

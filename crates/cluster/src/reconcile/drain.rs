@@ -47,7 +47,7 @@ pub(super) fn due(
 /// attempt of a job, which runs to its end.
 pub(super) fn bond(state: &State, replica: &ReplicaId) -> Option<Bond> {
     let service = state.spec.as_deref()?.services.get(&replica.service)?;
-    if service.daemon { Some(Bond::Daemon) } else { state.tied_to(replica).map(|_| Bond::Volumes) }
+    if service.daemon { Some(Bond::Daemon) } else { state.pinned_to(replica).map(|_| Bond::Volumes) }
 }
 
 /// Returns the removals of the replicas on `node` that cannot run elsewhere, when no others are left.

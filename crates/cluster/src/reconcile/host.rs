@@ -22,6 +22,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
         return (joining == UnjoinedNodes::Expected).then(|| declared_host(spec, node));
     };
     let mut host = Host::ready(node);
+    Size { cpu: host.cpu, memory: host.memory } = state.node_size(node);
     if let Some(ports) = record.capacity.ports {
         host.ports = ports;
     }

@@ -1,9 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{RiskLevel, StateVersion};
-use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
-use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, PortRange, ReplicaIndex, ServiceName, Size, Spec};
+use icefield_api::{Capacity, RiskLevel, StateVersion};
+use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
+use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, ReplicaIndex, ServiceName, Size, Spec};
 
 use super::changed_nodes::ChangedNodes;
 use super::demands::Demands;
@@ -39,7 +39,7 @@ pub(super) struct IncrementalPlanner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NodeInputs {
     acceptance: Acceptance,
-    ports: Option<PortRange>,
+    capacity: Capacity,
     drivers: Vec<String>,
     foreign_ports: BTreeSet<u16>,
     reported: Option<MachineFacts>,
@@ -78,7 +78,7 @@ impl NodeInputs {
         let reported = state.facts(node).cloned();
         Some(Self {
             acceptance,
-            ports: record.capacity.ports,
+            capacity: record.capacity,
             drivers: record.drivers.clone(),
             foreign_ports,
             reported,
@@ -129,6 +129,18 @@ impl IncrementalPlanner {
             self.engine.set_host(host);
         }
         changes
+    }
+
+    /// Returns the place that `replica` would get if it were new; `None` if others would have to change too. The state must have been
+    /// solved before.
+    pub(super) fn place_again(&mut self, state: &State, replica: &ReplicaId) -> Option<Assignment> {
+        self.engine.set_replica(replica.clone(), None);
+        let changes = self.engine.solve().changes;
+        self.engine.set_replica(replica.clone(), state.placed.get(replica).cloned());
+        match changes.as_slice() {
+            [Change { replica: placed, kind: ChangeKind::Place { to }, .. }] if placed == replica => Some(to.clone()),
+            _ => None,
+        }
     }
 
     /// Returns moves of `replicas` to nodes that have room for the memory that their services want. The state must have been solved
@@ -365,7 +377,7 @@ impl IncrementalPlanner {
                 || previous.is_none_or(|previous| previous.record != *record || previous.traffic != traffic);
             let ties = if !service.daemon {
                 self.wanted.remove(name);
-                state.ties.service(name.as_str()).cloned().unwrap_or_default()
+                state.volumes.pins(name)
             } else if fresh || hosts_changed || moved.has(name) {
                 let nodes = nodes_of(&self.engine, state, name, service);
                 self.wanted.set(state, name, nodes.clone());

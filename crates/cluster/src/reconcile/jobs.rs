@@ -1,6 +1,6 @@
 use icefield_api::{AttemptOutcome, JobRun, ReplicaState, RunCause};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Job, Millis, ServiceName, Timestamp};
+use icefield_spec::{Job, Millis, Schedule, ServiceName, Timestamp};
 
 use super::dependencies::{UnmetDependency, unmet};
 use crate::observe::Observations;
@@ -103,8 +103,8 @@ impl JobView<'_> {
     /// Returns the step that the schedule demands now.
     fn scheduled(&self) -> Option<JobStep> {
         let schedule = self.job.schedule.as_ref()?;
-        if self.record.next.is_some_and(|next| next > self.now) {
-            return None;
+        if let Some(next) = self.record.next.filter(|next| *next > self.now) {
+            return self.corrected(schedule, next);
         }
         // One run makes up for all that were missed while there was no leader.
         let due = schedule.timetable().ok()?.after(self.now)?;
@@ -119,6 +119,22 @@ impl JobView<'_> {
                 JobStep::Next { due, skips }
             }
         })
+    }
+
+    /// Returns the step that brings the `next` run forward, if it was scheduled by a clock that was far ahead.
+    fn corrected(&self, schedule: &Schedule, next: Timestamp) -> Option<JobStep> {
+        /// The time for which a new leader checks this. Only with it can the cluster's time go back.
+        const NEW_LEADER: Millis = Millis::new(60_000);
+        /// A leader whose clock is a little behind must not repeat the last run.
+        const MAX_SKEW: Millis = Millis::new(300_000);
+        if self.now - self.seen.since() > NEW_LEADER {
+            return None;
+        }
+        let timetable = schedule.timetable().ok()?;
+        if timetable.after(self.now + MAX_SKEW)? >= next {
+            return None;
+        }
+        Some(JobStep::Next { due: timetable.after(self.now)?, skips: None })
     }
 
     fn goes_on(&self, run: &JobRun) -> Option<JobStep> {

@@ -1,7 +1,7 @@
 //! The decisions of the leader: the next commands, as a pure function of the state, the observations and the time.
 //!
 //! `reconciler` asks the other modules in a fixed order: first for steps of a rotation of the certificate authority,
-//! then for lost and returned nodes and for moves of volumes, then for the placement, then for rollouts, jobs and bases, and at last for drains
+//! then for lost and returned nodes and for volumes, then for the placement, then for rollouts, jobs and bases, and at last for drains
 //! and rebalancing. It stops at the first of these with commands. So rollouts can rely on a placement that needs no
 //! changes.
 //!
@@ -37,16 +37,19 @@ mod placing;
 mod pushes;
 mod rebalance;
 mod reconciler;
+mod recovery;
 mod replica_view;
 mod reservations;
 mod risks;
 mod rollouts;
 mod safe_moves;
 mod sizes;
+mod spread;
 mod stranded;
 mod troubles;
 mod trust;
 mod upgrade;
+mod volumes;
 
 pub use config::Config;
 pub use fitting::Displaced;
@@ -56,6 +59,7 @@ pub use improve::{LayoutError, Search, SearchRefusal, check, export_problem, pro
 pub use offline::place_offline;
 pub use outlook::Outlook;
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};
+pub use recovery::{Difference, differences};
 
 pub(crate) use bases::{BaseView, NodeProgress, base_waits_for};
 pub(crate) use desired_replicas::DesiredReplicas;

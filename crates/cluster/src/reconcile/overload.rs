@@ -59,7 +59,7 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     if loads.moves() >= most_moves(movable_replicas) {
         return None;
     }
-    let cpus: BTreeMap<Name, _> = spec.fleet().map(|node| (node.name.clone(), node.machine.cpu)).collect();
+    let cpus: BTreeMap<Name, _> = spec.fleet().map(|node| (node.name.clone(), state.node_size(&node).cpu)).collect();
     let names: Vec<&Name> = cpus.keys().collect();
     let (nodes, replicas): (Vec<LoadedNode>, Vec<Vec<&ReplicaId>>) =
         cpus.iter().map(|(node, cpu)| loaded(state, node, *cpu, &services)).unzip();

@@ -9,11 +9,13 @@ use super::drain::DrainMoves;
 use super::evacuations::{self, FailedEvacuations};
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
+use super::volumes::{self, VolumeSync};
 use super::{
-    Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, reservations,
-    risks, rollouts, sizes, stranded, troubles, trust, upgrade,
+    Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, recovery,
+    reservations, risks, rollouts, sizes, spread, stranded, troubles, trust, upgrade,
 };
 use crate::observe::{ForeignPorts, Observations};
+use crate::state::VolumeStep;
 use crate::{Command, State};
 
 /// Returns the commands that are due now, in order; none if everything is as declared.
@@ -55,6 +57,7 @@ pub struct Reconciler {
     /// The service whose rollout has the next turn, if not all fit into one decision.
     next_rollout: Option<icefield_spec::ServiceName>,
     failed_evacuations: FailedEvacuations,
+    volumes: VolumeSync,
     /// The moves away from draining nodes.
     leaving: DrainMoves,
     /// The moves of a rebalancing that were tried last.
@@ -93,6 +96,7 @@ impl Reconciler {
         health::judge(state, seen, config, now);
         troubles::judge(state, seen, now);
         seen.loads.follow(state, now);
+        seen.spread_rounds.advance(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
         if let Some(relief) = self.relief.take() {
             seen.loads.proposed = Some(relief);
@@ -107,6 +111,11 @@ impl Reconciler {
                 | Command::TakeBack { node, .. }
                 | Command::Lease { node, lost: false, .. } => seen.record(node, now),
                 Command::Trouble { trouble, .. } => seen.record_trouble(&trouble.machine, now),
+                Command::Volume { step: VolumeStep::Sync { updates, .. }, .. } => {
+                    let nodes: BTreeSet<&Name> =
+                        updates.iter().filter_map(|one| volumes::unasked(state, one)).collect();
+                    nodes.into_iter().for_each(|node| seen.record_volumes(node, now));
+                }
                 Command::Clocks { changes, .. } => {
                     for (node, grade) in changes {
                         if state.nodes.get(node).is_some_and(|record| record.clock.is_some() && *grade > record.clock) {
@@ -173,6 +182,9 @@ impl Reconciler {
         if let Some(changes) = self.batches.next(state.basis) {
             return (vec![Command::Place { at: now, seen: state.version, changes }], None);
         }
+        if let Some(sync) = self.volumes.due(state, seen, now) {
+            return (vec![sync], None);
+        }
         let suspects = &seen.health().suspects;
         let foreign_ports = seen.foreign_ports();
         let settled = self
@@ -210,6 +222,9 @@ impl Reconciler {
                 let mut commands = rollouts::due(state, seen, self.planner.wanted(), &mut self.next_rollout, now);
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(bases::due(state, seen, now));
+                if commands.is_empty() && self.volumes.is_done(state, seen) {
+                    commands.extend(recovery::due(state, seen, now));
+                }
                 if commands.is_empty() {
                     commands.extend(self.tidy(state, seen, now));
                 }
@@ -225,6 +240,7 @@ impl Reconciler {
             .or_else(|| risks::due(state, seen, &mut self.planner, &mut self.escaping, now))
             .or_else(|| reservations::due(state, &mut self.planner, now))
             .or_else(|| rebalance::due(state, seen, &mut self.planner, &mut self.tried, now))
+            .or_else(|| spread::due(state, seen, &mut self.planner, now))
             .or_else(|| {
                 let command = overload::due(state, seen, &mut self.planner, &mut self.relieving, now)?;
                 self.relief = overload::moved_by(&command);

@@ -149,7 +149,7 @@ impl GrantRound<'_> {
 /// Returns the room that the replicas of a node may grow into.
 fn room_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
     let (free, declared) = (planner.room_on(node), state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str())));
-    Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(declared.machine.cpu, free.cpu)), ..free }
+    Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(state.node_size(&declared).cpu, free.cpu)), ..free }
 }
 
 /// Returns `to`, except for the resources whose growth is more than `room`.

@@ -43,7 +43,7 @@ fn stranded<'a>(
 
 fn can_leave(state: &State, replica: &ReplicaId) -> bool {
     let service = state.spec.as_deref().and_then(|spec| spec.services.get(&replica.service));
-    service.is_some_and(|service| !service.daemon) && state.tied_to(replica).is_none()
+    service.is_some_and(|service| !service.daemon) && state.pinned_to(replica).is_none()
 }
 
 /// Returns true if `replica` has been on `node` for a while and has no process.

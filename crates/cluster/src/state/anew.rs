@@ -25,6 +25,7 @@ impl State {
             record.generation = GenerationNumber::new(at.millis().max(record.generation.get() + LEAP));
             self.nodes.insert(node, record);
         }
+        self.begin_recovery(at);
         let seconds = u32::try_from((at.millis() / 1_000).saturating_sub(YEAR_2026)).unwrap_or(0);
         self.attempts = seconds.max(self.attempts.saturating_add(LEAP as u32));
         if !self.trust.is_empty() {

@@ -20,11 +20,9 @@ impl State {
         }
         self.check_cluster(&spec)?;
         let before = self.spec.clone();
-        let moving = self.moving_nodes();
         let events = self.take_up(version, at, spec.resolve());
         let mut changed = self.declared_anew(before.as_deref());
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_names(before)));
-        changed.extend(moving);
         changed.extend(self.with_other_sinks(before.as_deref()));
         changed.extend(self.gateway_nodes(before.as_deref()));
         changed.extend(self.with_other_mesh(before.as_deref()));
@@ -97,7 +95,6 @@ impl State {
         mut events: EventBatch,
     ) -> EventBatch {
         let at = events.at();
-        self.leave_undeclared_volumes(at, &spec);
         let before = self.spec.replace(Arc::clone(&spec));
         self.shorten_lease(at, before.as_deref(), &spec);
         for (name, service) in &spec.services {
@@ -129,11 +126,7 @@ impl State {
         self.reservations.follow(before.as_deref(), &spec);
         let known: BTreeSet<ServiceName> = self.services.keys().cloned().collect();
         self.forget_units(&known);
-        self.tie_placed();
-        let tied = self.ties.services().cloned().collect();
-        self.release_ties(&tied, &mut events);
-        self.end_untied_moves();
-        self.find_volumes(&mut events);
+        self.declare_volumes(version, before.as_deref(), &mut events);
         events
     }
 }

@@ -36,13 +36,25 @@ impl State {
                 Ok(complete) => **spec = complete.into_spec(),
                 Err(missing) => return Applied::Refused(SpecRefusal::MissingSecrets(missing).into()),
             }
+            let is_rollback = release.as_ref().is_some_and(|release| release.declaration.withdraws);
+            if let Err(error) = self.check_volumes(spec, is_rollback) {
+                return Applied::Refused(SpecRefusal::Volumes(error).into());
+            }
         }
         let last_event = self.last_event;
+        let volumes = self.volumes.clone();
+        let moves = self.moves.clone();
         let applied = self.carry_out_for(version, command, author.as_ref());
+        self.refresh(&self.nodes_with_changed_volumes(&volumes, &moves));
         self.bound_events(last_event, clock_error);
         if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
             if lasting != self.scales {
                 (self.scales, self.version) = (lasting, version);
+            }
+            if let Some(rollback) = release.as_ref().filter(|release| release.declaration.withdraws)
+                && matches!(applied, Applied::Done(_))
+            {
+                self.skip_jobs_of(&rollback.declaration.name);
             }
             self.keep_release(version, release, author.as_ref(), &applied);
         }
@@ -155,6 +167,7 @@ impl State {
             Command::Secret { at, step } => self.secret_step(version, at, step),
             Command::Upgrade { to } => Ok(self.upgrade(to)),
             Command::Trouble { at, trouble, step } => Ok(self.trouble(at, trouble, step)),
+            Command::Notified { receiver, firing } => Ok(self.set_notified(receiver, firing)),
             Command::Volume { at, step } => self.volume_step(version, at, step),
             Command::Audit { facts } => {
                 self.audit.add(facts);

@@ -46,6 +46,7 @@ impl Command {
             | Self::Rebalance { .. }
             | Self::Release { .. }
             | Self::Note { .. }
+            | Self::Notified { .. }
             | Self::Trust { .. }
             | Self::Secret { .. }
             | Self::Upgrade { .. }

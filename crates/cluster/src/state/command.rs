@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    AuditFacts, Capacity, ClusterVersion, Declaration, EventKind, FollowRequest, NodeAction, RepositoryChange,
-    RolloutAction, RoundStep, StateVersion, SystemEntry, Trouble,
+    AuditFacts, Capacity, ClusterVersion, Condition, Declaration, EventKind, FollowRequest, NodeAction,
+    RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry, Trouble,
 };
 use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
@@ -297,7 +297,14 @@ pub enum Command {
         /// The change.
         step: TroubleStep,
     },
-    /// Releases, selects or removes volumes for a user.
+    /// Records that a receiver of alerts has got a notification.
+    Notified {
+        /// The hash of the receiver's declaration.
+        receiver: Revision,
+        /// The conditions that it knows as firing now.
+        firing: Vec<Condition>,
+    },
+    /// Changes the volumes on the nodes' own disks.
     Volume {
         /// The time.
         at: Timestamp,

@@ -36,7 +36,6 @@ impl State {
         let mut plan = self.plan_without_system(node)?;
         plan.nixos = self.planned_system(node);
         self.plan_volumes(&mut plan);
-        self.plan_moves(&mut plan);
         self.plan_restarts(&mut plan);
         self.plan_sizes(&mut plan);
         self.plan_gateways(&mut plan);

@@ -52,8 +52,11 @@ impl State {
             || self.placed.get(replica).is_some_and(|assignment| is(assignment.revision))
     }
 
-    /// Returns true if singletons are placed on `node`.
+    /// Returns true if singletons are placed on `node`, or if it may keep some with volumes that a restored state does not know of.
     pub fn has_singletons(&self, node: &str) -> bool {
+        if self.recovery.is_some() {
+            return true;
+        }
         // Every heartbeat asks this, and most clusters have no singletons.
         if self.holders.is_empty() {
             return false;

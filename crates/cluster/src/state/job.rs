@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use icefield_api::{AttemptOutcome, RunOutcome, StateVersion};
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::PlannedUnit;
-use icefield_spec::{ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{DeclarationName, ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
 
 use super::event::{EventDetails, JobEvent};
 use super::{Effect, JobRecord, JobRefusal, JobStep, Refusal, State, Unknown};
@@ -83,11 +83,15 @@ impl State {
                 }
                 Ok(Effect::Basis)
             }
-            JobStep::Fail { run, reason } => {
-                if !same_run(run) {
-                    return Err(JobRefusal::RunEnded { job: name.clone(), run }.into());
-                }
+            JobStep::Fail { run, .. } | JobStep::Cancel { run } if !same_run(run) => {
+                Err(JobRefusal::RunEnded { job: name.clone(), run }.into())
+            }
+            JobStep::Fail { reason, .. } => {
                 self.end_run(at, name, RunOutcome::Failed, reason);
+                Ok(Effect::Basis)
+            }
+            JobStep::Cancel { .. } => {
+                self.end_run(at, name, RunOutcome::Stopped, "cancelled".into());
                 Ok(Effect::Basis)
             }
         }
@@ -183,6 +187,18 @@ impl State {
                 Some(_) => {}
             }
             self.tidy_job(&name);
+        }
+    }
+
+    /// Keeps the jobs without a schedule of a declaration from running, because it was rolled back.
+    pub(super) fn skip_jobs_of(&mut self, declaration: &DeclarationName) {
+        let Some(spec) = self.spec.clone() else { return };
+        for (name, job) in spec.jobs.iter().filter(|(name, _)| spec.declared_by.get(*name) == Some(declaration)) {
+            if let Some(record) =
+                self.jobs.get_mut(name).filter(|record| job.schedule.is_none() && record.run.is_none())
+            {
+                record.skip();
+            }
         }
     }
 

@@ -16,14 +16,14 @@ const ATTEMPTS: usize = 10;
 pub struct JobRecord {
     /// The unit of every revision that is declared, runs or is still placed.
     pub units: BTreeMap<Revision, PlannedUnit>,
-    /// The namespace of the volumes that the job's attempts use; `None` if they belong to no namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volumes: Option<Name>,
     /// The declared revision.
     pub revision: Revision,
     /// The revision of the last successful run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeded: Option<Revision>,
+    /// The revisions that have succeeded before that, newest last. Returning to one of them is a rollback, and runs nothing.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub earlier: VecDeque<Revision>,
     /// The revision of the last run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tried: Option<Revision>,
@@ -45,9 +45,9 @@ impl JobRecord {
         let revision = job.revision();
         Self {
             units: BTreeMap::from([(revision, planned(name, job))]),
-            volumes: None,
             revision,
             succeeded: None,
+            earlier: VecDeque::new(),
             tried: None,
             next: None,
             runs: 0,
@@ -67,10 +67,10 @@ impl JobRecord {
         self.succeeded == Some(self.revision)
     }
 
-    /// Returns the last run if the declared revision has failed in it and no other run is under way.
+    /// Returns the last run if the declared revision has failed or was cancelled in it, and no other run is under way.
     pub fn failure(&self) -> Option<&JobRun> {
         let last = self.history.back().filter(|_| self.run.is_none() && !self.is_done())?;
-        (last.revision == self.revision && last.outcome == Some(RunOutcome::Failed)).then_some(last)
+        (last.revision == self.revision && self.tried == Some(self.revision)).then_some(last)
     }
 
     /// Updates the record to the declaration `job`; `before` is the previous declaration.
@@ -79,6 +79,24 @@ impl JobRecord {
         self.units.entry(self.revision).or_insert_with(|| planned(name, job));
         if before.is_none_or(|before| before.schedule != job.schedule) {
             self.next = None;
+        }
+        let is_changed = before.is_none_or(|before| before.revision() != self.revision);
+        if is_changed && job.schedule.is_none() && (self.is_done() || self.earlier.contains(&self.revision)) {
+            self.skip();
+        }
+    }
+
+    /// Counts the declared revision as succeeded without running it. An older migration must not run on a newer schema.
+    pub(super) fn skip(&mut self) {
+        self.tried = Some(self.revision);
+        self.succeed(self.revision);
+    }
+
+    fn succeed(&mut self, revision: Revision) {
+        self.earlier.extend(self.succeeded.replace(revision));
+        self.earlier.retain(|earlier| *earlier != revision);
+        if self.earlier.len() > HISTORY {
+            self.earlier.pop_front();
         }
     }
 
@@ -124,7 +142,7 @@ impl JobRecord {
     pub(super) fn end(&mut self, outcome: RunOutcome, message: String, at: Timestamp) {
         let Some(mut run) = self.run.take() else { return };
         if outcome == RunOutcome::Succeeded {
-            self.succeeded = Some(run.revision);
+            self.succeed(run.revision);
         }
         (run.outcome, run.message, run.ended) = (Some(outcome), message, Some(at));
         self.history.push_back(run);

@@ -45,6 +45,11 @@ pub enum JobStep {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         message: Option<String>,
     },
+    /// Stops the run under way and its attempt, for a user.
+    Cancel {
+        /// The number of the run.
+        run: u64,
+    },
     /// Fails the run under way and ends its attempt.
     Fail {
         /// The number of the run.

@@ -21,9 +21,7 @@ mod evacuation;
 mod event;
 mod expected;
 mod fingerprint;
-mod folders;
 mod follows;
-mod found_volumes;
 mod gateways;
 mod generation;
 mod history;
@@ -33,12 +31,11 @@ mod job_record;
 mod job_step;
 mod journal;
 mod lease;
-mod left_volumes;
-mod moves;
 mod names;
 mod node;
 mod node_record;
 mod note;
+mod notified;
 mod packages;
 mod past_specs;
 mod place;
@@ -67,11 +64,9 @@ mod sizes;
 mod steer;
 mod subject;
 mod systems;
-mod ties;
 mod traffic;
 mod troubles;
 mod trust;
-mod volume_step;
 mod volumes;
 
 pub use audit::Audit;
@@ -85,18 +80,16 @@ pub use command::{Applied, Command, RebalanceStep, RolloutStep};
 pub use evacuation::Evacuation;
 pub use event::{
     EventDetails, EventRecord, JobEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent, SecretEvent,
-    SpecEvent, SystemEvent, TroubleEvent, TrustEvent, UntieReason, VolumeEvent,
+    SpecEvent, SystemEvent, TroubleEvent, TrustEvent, VolumeEvent,
 };
 pub use expected::{ExpectedState, Outdated, ago};
 pub use fingerprint::Fingerprint;
-pub use folders::NamedVolumeProblem;
 pub use holders::Holders;
 pub use job_record::JobRecord;
 pub use job_step::JobStep;
 pub use lease::FormerLease;
-pub use left_volumes::{LeftVolume, LeftVolumes};
-pub use moves::{MoveEnd, VolumeMove, VolumeMoves};
 pub use node_record::NodeRecord;
+pub use notified::Notified;
 pub use packages::packages_of;
 pub use past_specs::KeptSpecs;
 pub use placed::{Decision, Placed};
@@ -117,13 +110,15 @@ pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, Secre
 pub use service_record::ServiceRecord;
 pub use shortlist::Shortlist;
 pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
-pub use ties::Ties;
 pub use traffic::TrafficTable;
 pub use troubles::{TroubleStep, Troubles};
 pub use trust::{
     Enrolment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY,
 };
-pub use volume_step::VolumeStep;
+pub use volumes::{
+    MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,
+    VolumeTable, VolumeUpdate,
+};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -160,15 +155,15 @@ pub struct State {
     pub unreachable: BTreeMap<Name, Evacuation>,
     /// The placement of all replicas.
     pub placed: Placed,
-    /// The nodes that replicas are tied to by their volumes.
-    #[serde(default, skip_serializing_if = "Ties::is_empty")]
-    pub ties: Ties,
+    /// The volumes on the nodes' own disks.
+    #[serde(default, skip_serializing_if = "VolumeTable::is_empty")]
+    pub volumes: VolumeTable,
     /// The volumes that move to another node.
     #[serde(default, skip_serializing_if = "VolumeMoves::is_empty")]
     pub moves: VolumeMoves,
-    /// The volumes that were left behind.
-    #[serde(default, skip_serializing_if = "LeftVolumes::is_empty")]
-    pub left: LeftVolumes,
+    /// The recovery after a restore, while it lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
     /// The nodes that may be running singletons.
     #[serde(default, skip_serializing_if = "Holders::is_empty")]
     pub holders: Holders,
@@ -188,6 +183,9 @@ pub struct State {
     /// The troubles of machines that have been logged as events. So there is one event of each, whichever server leads.
     #[serde(default, skip_serializing_if = "Troubles::is_empty")]
     pub troubles: Troubles,
+    /// The alerts that each receiver knows as firing.
+    #[serde(default, skip_serializing_if = "Notified::is_empty")]
+    pub notified: Notified,
     /// The nodes that show signs of failing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub risks: BTreeMap<Name, icefield_api::Risk>,

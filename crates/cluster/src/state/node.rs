@@ -4,7 +4,7 @@ use icefield_api::NodeAction;
 use icefield_pki::Identity;
 use icefield_spec::{Name, Timestamp};
 
-use super::event::{EventBatch, EventDetails, NodeEvent};
+use super::event::{EventDetails, NodeEvent};
 use super::{Effect, NodeRefusal, Refusal, State, Unknown};
 
 impl State {
@@ -83,17 +83,11 @@ impl State {
         (record.cordoned, record.draining) = (false, false);
         self.unreachable.remove(node);
         self.forget_node_of_bases(node);
-        let mut events = EventBatch::new(at);
-        events.add(EventDetails::Node { node: node.clone(), event: NodeEvent::Removed });
-        let moving = self.moving_nodes();
-        self.release_ties_to(node, &mut events);
-        self.end_untied_moves();
-        self.refresh(&moving);
         if !self.trust.is_empty() {
             // The machine must not come back without a new join token.
             Arc::make_mut(&mut self.trust).expel(&Identity::Node(node.clone()), at);
         }
-        self.log_all(events);
+        self.log(at, EventDetails::Node { node: node.clone(), event: NodeEvent::Removed });
         Ok(Effect::Basis)
     }
 }

@@ -20,7 +20,7 @@ impl State {
         if changes.is_empty() {
             return Ok(Effect::Nothing);
         }
-        let mut nodes: BTreeSet<Name> = self.moving_nodes();
+        let mut nodes: BTreeSet<Name> = BTreeSet::new();
         let mut services: BTreeSet<ServiceName> = BTreeSet::new();
         let mut events = EventBatch::new(at);
         let mut lost = Vec::new();
@@ -48,15 +48,13 @@ impl State {
                     self.hold_removed(&replica, &from);
                     nodes.insert(from);
                     self.placed.remove(version, &replica);
-                    self.disown_volumes(&replica);
                     self.forget_size(&replica);
                     lost.push((replica, reason));
                 }
             }
         }
         self.forget_units(&services);
-        self.release_ties(&services, &mut events);
-        self.end_untied_moves();
+        self.attach_volumes(version, &services, &mut events);
         self.follow_rebalance(&mut events);
         self.reservations.claimed.clear();
         self.refresh(&nodes);
@@ -75,8 +73,6 @@ impl State {
         if let Some((node, _)) = self.nodes.get_key_value(&to.node) {
             to.node = node.clone();
         }
-        self.own_volumes(version, &replica, &to);
-        self.tie(&replica, &to);
         self.hold(&replica, &to);
         self.note_attempt(&replica, &to);
         self.forget_restart(&replica);
@@ -137,7 +133,7 @@ impl State {
         if !self.declares_replica(replica) {
             return Err(PlaceRefusal::Undeclared { replica: id() });
         }
-        if let Some(node) = self.tied_to(replica).filter(|node| **node != to.node) {
+        if let Some(node) = self.pinned_to(replica).filter(|node| **node != to.node) {
             return Err(PlaceRefusal::Tied { replica: id(), node: target(), tied: node.clone() });
         }
         if let Some(node) = self.holder_before(replica, to) {

@@ -1,6 +1,6 @@
 use icefield_api::Capacity;
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::{FleetNode, Machine, Name, Size, Timestamp};
 
 use super::event::{EventDetails, NodeEvent};
 use super::{Effect, NodeRecord, State};
@@ -16,6 +16,16 @@ pub(super) struct NodeFacts {
 }
 
 impl State {
+    /// Returns the CPU and memory that a node has for replicas: as declared, or else as its agent has reported.
+    pub fn node_size(&self, node: &FleetNode<'_>) -> Size {
+        let machine = node.machine;
+        let Some(record) = self.nodes.get(&node.name) else { return Size { cpu: machine.cpu, memory: machine.memory } };
+        Size {
+            cpu: if machine.detect_cpu { record.capacity.cpu } else { machine.cpu },
+            memory: if machine.detect_memory { Machine::usable_memory(record.capacity.memory) } else { machine.memory },
+        }
+    }
+
     /// Records the facts of a node.
     pub(super) fn register(&mut self, at: Timestamp, node: Name, facts: NodeFacts) -> Effect {
         let NodeFacts { address, api, capacity, drivers, started } = facts;

@@ -60,7 +60,7 @@ impl State {
         self.forget_units(&services);
         let mut events = EventBatch::new(at);
         events.add(EventDetails::Rollout { subject: subject(), event });
-        self.release_ties(&services, &mut events);
+        self.attach_volumes(version, &services, &mut events);
         self.log_all(events);
         Ok(Effect::Basis)
     }

@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use icefield_api::{RolloutEntry, RolloutPhase, RolloutState, StateVersion};
-use icefield_plan::{PlannedUnit, VolumeFolder};
-use icefield_spec::{Name, ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp};
+use icefield_plan::PlannedUnit;
+use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{ChosenSizes, Rollout};
@@ -26,13 +26,6 @@ pub struct ServiceRecord {
     /// The indexes of the service's own replicas; `None` if they are the first ones: 0, 1, 2, …
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<BTreeSet<ReplicaIndex>>,
-    /// The namespaces of the replicas' volumes, by index. Replicas without an entry have volumes of no namespace, or no
-    /// volumes.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub volumes: BTreeMap<ReplicaIndex, Name>,
-    /// The folders with the replicas' volumes, by index. Replicas without an entry have the folder that is named after them.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub folders: BTreeMap<ReplicaIndex, VolumeFolder>,
     /// The replicas that were restarted since they were placed, by index. The value is the version that the last
     /// restart led to, which is its number for the agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -110,8 +103,6 @@ impl ServiceRecord {
             previous: None,
             earlier: VecDeque::new(),
             own: None,
-            volumes: BTreeMap::new(),
-            folders: BTreeMap::new(),
             restarts: BTreeMap::new(),
             sizes: None,
             basis: StateVersion::default(),

@@ -27,14 +27,14 @@ impl Command {
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),
             Self::Volume { step, .. } => Some(match step {
                 VolumeStep::Release { owner } => format!("volumes of {owner}, released"),
-                VolumeStep::Use { owner, node, .. } => format!("volumes of {owner} on {node}, to be used again"),
+                VolumeStep::Use(choice) => format!("volumes of {} on {}, chosen", choice.owner, choice.node),
+                VolumeStep::Detach(detach) => format!("volume {} of {}, detached", detach.key, detach.service),
+                VolumeStep::Remove(removal) => format!("volumes of {} on {}, removed", removal.owner, removal.node),
                 VolumeStep::Move { owner, node } => format!("volumes of {owner}, to {node}"),
-                VolumeStep::Moved { replica, .. } | VolumeStep::Abandon { replica, .. } => {
+                VolumeStep::CompleteMove { replica, .. } | VolumeStep::AbortMove { replica, .. } => {
                     format!("volumes of {replica}, their move")
                 }
-                VolumeStep::Remove { owner, node, .. } | VolumeStep::Removed { owner, node, .. } => {
-                    format!("volumes of {owner} on {node}, removed")
-                }
+                VolumeStep::Sync { .. } | VolumeStep::Resume { .. } => return None,
             }),
             _ => None,
         }

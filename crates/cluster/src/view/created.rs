@@ -13,7 +13,9 @@ pub(super) fn pool(pool: &Pool) -> String {
 }
 
 fn size(machine: &Machine) -> String {
-    let mut parts = vec![format!("cpu {}", machine.cpu), format!("memory {}", machine.memory)];
+    let cpu = if machine.detect_cpu { "as detected".into() } else { machine.cpu.to_string() };
+    let memory = if machine.detect_memory { "as detected".into() } else { machine.memory.to_string() };
+    let mut parts = vec![format!("cpu {cpu}"), format!("memory {memory}")];
     parts.extend(machine.resources.iter().map(|(resource, amount)| format!("{resource} {amount}")));
     parts.join(", ")
 }

@@ -20,12 +20,16 @@ pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> E
 }
 
 fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<Endpoint> {
+    if let Some(kept) = kept_after_restore(state, seen, service) {
+        return kept;
+    }
     let record = state.services.get(service);
-    let serving = state.placed.placement().service(service.as_str()).filter(|(index, assignment)| {
-        let is_hidden = record.is_some_and(|record| record.rollout.is_hidden(*index));
-        let replica = ReplicaId::new(service.clone(), *index);
-        !is_hidden && serves(state, seen, &replica, assignment)
-    });
+    let listed = |serves: fn(&State, &Observations, &ReplicaId, &Assignment) -> bool| {
+        state.placed.placement().service(service.as_str()).filter(move |(index, assignment)| {
+            let is_hidden = record.is_some_and(|record| record.rollout.is_hidden(*index));
+            !is_hidden && serves(state, seen, &ReplicaId::new(service.clone(), *index), assignment)
+        })
+    };
     let endpoint = |(index, assignment): (ReplicaIndex, &Assignment)| {
         let record = state.nodes.get(&assignment.node)?;
         let node = assignment.node.clone();
@@ -34,7 +38,10 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
         let protocols = unit.map(|planned| planned.unit.port_protocols()).unwrap_or_default();
         Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols, zone: None, weight: None })
     };
-    let mut all: Vec<Endpoint> = serving.filter_map(endpoint).collect();
+    let mut all: Vec<Endpoint> = listed(serves).filter_map(endpoint).collect();
+    if all.is_empty() {
+        all = listed(may_still_serve).filter_map(endpoint).collect();
+    }
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service)).filter(|declared| !declared.daemon);
     if let Some((rollout, declared)) = record.map(|record| &record.rollout).zip(declared) {
         let may_be_starting = |endpoint: &Endpoint| {
@@ -48,6 +55,38 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
     }
     weigh(state, service, &mut all);
     all
+}
+
+/// Returns the endpoints of a stateful service while the cluster recovers from a restore; `None` if no node has reported one of its
+/// replicas. They run where and how the nodes say, which the placement may not know.
+fn kept_after_restore(state: &State, seen: &Observations, service: &ServiceName) -> Option<Vec<Endpoint>> {
+    state.recovery?;
+    // A node cannot make itself an endpoint of a service without volumes.
+    let record = state.services.get(service)?;
+    let unit = &record.units.values().find(|planned| !planned.unit.volumes.is_empty())?.unit;
+    let replicas = seen.inventories().flat_map(|(node, inventory)| {
+        inventory.replicas.iter().filter(|(id, _)| id.service == *service).map(move |(id, kept)| (node, id, kept))
+    });
+    let mut replicas = replicas.peekable();
+    replicas.peek()?;
+    let healthy = replicas.filter(|(node, id, _)| seen.report(node.as_str(), id).is_some_and(is_healthy));
+    let mut endpoints: Vec<Endpoint> = healthy
+        .filter_map(|(node, id, kept)| {
+            Some(Endpoint {
+                index: id.index,
+                node: node.clone(),
+                address: state.nodes.get(node).filter(|record| !record.lost)?.address.clone(),
+                ports: kept.ports.clone(),
+                protocols: unit.port_protocols(),
+                zone: None,
+                weight: None,
+            })
+        })
+        .collect();
+    endpoints.sort_by_key(|endpoint| endpoint.index);
+    // Two nodes with one replica have different data, and clients must not write to both.
+    let is_unique = |index| endpoints.iter().filter(|endpoint| endpoint.index == index).count() == 1;
+    Some(endpoints.iter().filter(|endpoint| is_unique(endpoint.index)).cloned().collect())
 }
 
 /// Returns the endpoints of every service; see [`endpoints`].
@@ -87,6 +126,17 @@ pub fn changed_endpoints(
 fn has_proxy(state: &State, spec: &Spec, node: &Name) -> bool {
     let mut services = state.placed.on_node(node.as_str()).filter_map(|(id, _)| spec.services.get(&id.service));
     services.any(|service| service.unit.run.is_proxy())
+}
+
+/// Returns true if a replica on a lost node was healthy when its agent last reported. Replicas outlive their agent, so it may well
+/// serve, and a service without another endpoint loses nothing by trying. Singletons are killed when the lease expires.
+fn may_still_serve(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &Assignment) -> bool {
+    let node = assignment.node.as_str();
+    if state.nodes.get(node).is_none_or(|record| !record.lost || record.removed) || state.is_singleton(replica) {
+        return false;
+    }
+    let Some(observed) = seen.node(node) else { return true };
+    !observed.leaving && seen.report(node, replica).is_some_and(is_healthy)
 }
 
 fn serves(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &Assignment) -> bool {
@@ -130,7 +180,11 @@ mod tests {
         assert_eq!(indexes(&sample, &seen), [0]);
         message[0] = report("web/0", "b", ReplicaState::Healthy, 0);
         seen.heartbeat(&name("n1"), heartbeat(message), time(2));
-        assert_eq!(indexes(&sample, &seen), [0_u32; 0], "what is of another revision is about to go");
+        assert_eq!(
+            indexes(&sample, &seen),
+            [2],
+            "another revision is about to go, so the silent node is the last hope"
+        );
     }
 
     #[test]

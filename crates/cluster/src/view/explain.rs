@@ -5,9 +5,11 @@ use icefield_spec::ServiceName;
 use crate::State;
 use crate::reconcile::{UnjoinedNodes, engine};
 
-/// Explains why each replica of `service` is where it is; `None` if no such service is declared.
+/// Explains why each replica of a service, or the attempt of a job, is where it is; `None` if neither is declared.
 pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanation> {
-    state.spec.as_ref()?.services.get(service)?;
+    if !state.spec.as_ref()?.services.contains_key(service) && !state.is_job(service) {
+        return None;
+    }
     let replica = |mut explanation: Explanation| {
         explanation.alternatives.retain(|other| !state.unreachable.contains_key(&other.node));
         let decided = state.placed.decision(&explanation.replica).map(|decision| decision.reason.clone());

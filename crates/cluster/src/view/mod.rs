@@ -2,6 +2,7 @@
 
 mod base;
 mod closure_distribution;
+mod conditions;
 mod created;
 mod declaration;
 mod difference;
@@ -26,6 +27,7 @@ mod weights;
 
 pub use base::{base_history, base_status, node_history};
 pub use closure_distribution::ClosureDistribution;
+pub use conditions::{expiry, machine_condition, quorum_lost};
 pub use drain::drain_report;
 pub use ended_logs::ended_logs;
 pub use endpoints::{all_endpoints, changed_endpoints, endpoints, is_heard_of};

@@ -73,12 +73,13 @@ fn declared_node(state: &State, seen: &Observations, declared: &FleetNode<'_>) -
         Some(record) if record.cordoned => NodeState::Cordoned,
         Some(_) => NodeState::Ready,
     };
+    let size = state.node_size(declared);
     let node = NodeStatus {
         state: progress,
         labels: state.labels(declared),
         address: declared.address.map(str::to_owned),
-        cpu: declared.machine.cpu,
-        memory: declared.machine.memory,
+        cpu: size.cpu,
+        memory: size.memory,
         ..unseen_node(&declared.name)
     };
     let mut node = seen_node(state, seen, record, node);

@@ -35,7 +35,10 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let mut declared = if same { Vec::new() } else { changes(state.spec.as_deref(), spec) };
     declared.extend(volume_changes(state, &next));
     let moved = if same { &[] } else { solution.changes.as_slice() };
-    solution.unplaced.retain(|unplaced| !state.is_on_trial(&unplaced.replica));
+    // A pending attempt of a job is a condition of its own, and no reason to refuse a spec.
+    solution
+        .unplaced
+        .retain(|unplaced| !state.is_on_trial(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
     let mut report = report(declared, moved, &placement, &solution.unplaced);
     let in_force = state.history.back().map(|entry| entry.revision);
     report.basis = Some(PlanBasis { spec: in_force, plan: Some(report.hash()), event: state.last_event });

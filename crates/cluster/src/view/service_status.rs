@@ -60,7 +60,7 @@ pub(super) fn service_status(
         rollout: record.map(|record| status_of(state, seen, wanted, name, record)),
         replicas: Vec::new(),
     };
-    replicas.extend(leftovers.iter().map(|(node, report)| leftover_row(state, node, report)));
+    replicas.extend(leftovers.iter().map(|(node, report)| leftover_row(state, seen, node, report)));
     // The sort is stable, so that leftover replicas come after the ones that belong there.
     replicas.sort_by_key(|row| row.index);
     status.replicas = replicas;
@@ -103,6 +103,11 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         },
         Some(report) => reported_row(node, report, assignment.ports.clone()),
     };
+    if !row.state.is_running()
+        && let Some(reason) = waits_for_data(state, replica)
+    {
+        row.message = Some(reason);
+    }
     // An agent whose disk is full starts nothing, and may not be able to say why.
     if let Some(disk) = observed.disk.as_ref().filter(|_| !row.state.is_running()) {
         let because = format!("the disk of {node} is nearly full ({disk})");
@@ -114,11 +119,20 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
     row
 }
 
+/// Returns the reason why a replica cannot start on its volumes, if the state knows one.
+fn waits_for_data(state: &State, replica: &ReplicaId) -> Option<String> {
+    if let Some(problem) = state.volume_problem(&state.volume_owner(replica)) {
+        return Some(problem.to_string());
+    }
+    let is_stateful = state.placed_unit(replica).is_some_and(|unit| !unit.volumes.is_empty());
+    (is_stateful && state.recovery.is_some()).then(|| "waits until the cluster has recovered from its restore".into())
+}
+
 fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>) -> ReplicaStatus {
     ReplicaStatus {
         index: report.replica.index,
         node: Some(node.clone()),
-        state: report.state,
+        state: if report.crash_loop { ReplicaState::CrashLoop } else { report.state },
         pid: report.pid,
         ports,
         revision: Some(report.revision),
@@ -127,9 +141,15 @@ fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>)
     }
 }
 
-/// Returns the row of a replica that a node runs although it is not placed there. It is always shown as stopping.
-fn leftover_row(state: &State, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
+/// Returns the row of a replica that a node runs although it is not placed there. It is shown as stopping, unless the
+/// node keeps it after a restore.
+fn leftover_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
     let mut row = reported_row(node, report, BTreeMap::new());
+    let is_stateful = seen.inventory(node).is_some_and(|inventory| inventory.replicas.contains_key(&report.replica));
+    if is_stateful && state.recovery.is_some() {
+        row.message = Some("keeps running until the cluster has recovered from its restore".into());
+        return row;
+    }
     row.state = ReplicaState::Stopping;
     if state.unreachable.get(node).is_some_and(|evacuation| evacuation.replicas.contains_key(&report.replica)) {
         row.message = Some(format!("{node} is unreachable; this one may stay if {node} returns within its lease"));
@@ -144,17 +164,7 @@ fn unplaced_row(
     record: Option<&ServiceRecord>,
 ) -> ReplicaStatus {
     let held = state.holders.get(replica).map(|node| format!("waits until {node} has surely stopped it"));
-    let message = seen.unplaced(replica).map(|reasons| {
-        let rules = reasons.iter().map(|reason| format!("{} ({})", reason.rule, count(reason.nodes, "node")));
-        let rules = rules.collect::<Vec<_>>().join(", ");
-        // The rule that excludes most nodes is most likely the one worth changing. Giving up a volume's data is suggested last.
-        let helping = reasons.iter().rev().filter(|reason| !reason.fix.is_empty());
-        match helping.max_by_key(|reason| (!reason.rule.starts_with("tied to "), reason.nodes)) {
-            Some(reason) => format!("fits on no node: {rules}; {}", reason.fix),
-            None => format!("fits on no node: {rules}"),
-        }
-    });
-    let message = message.or(held);
+    let message = waits_for_data(state, replica).or_else(|| fits_nowhere(seen, replica)).or(held);
     ReplicaStatus {
         index: replica.index,
         node: None,
@@ -165,4 +175,17 @@ fn unplaced_row(
         restarts: 0,
         message,
     }
+}
+
+/// Returns the reason why a replica fits on no node, if the leader has found that.
+pub(super) fn fits_nowhere(seen: &Observations, replica: &ReplicaId) -> Option<String> {
+    let reasons = seen.unplaced(replica)?;
+    let rules = reasons.iter().map(|reason| format!("{} ({})", reason.rule, count(reason.nodes, "node")));
+    let rules = rules.collect::<Vec<_>>().join(", ");
+    // The rule that excludes most nodes is most likely the one worth changing. Giving up a volume's data is suggested last.
+    let helping = reasons.iter().rev().filter(|reason| !reason.fix.is_empty());
+    Some(match helping.max_by_key(|reason| (!reason.rule.starts_with("tied to "), reason.nodes)) {
+        Some(reason) => format!("fits on no node: {rules}; {}", reason.fix),
+        None => format!("fits on no node: {rules}"),
+    })
 }

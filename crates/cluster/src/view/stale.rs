@@ -1,6 +1,7 @@
 use icefield_api::{ReplicaState, RolloutState, Stale, Status};
 use icefield_spec::Timestamp;
 
+use super::conditions::{quorum_lost, recorded_conditions, sorted};
 use super::{Group, status};
 use crate::State;
 use crate::observe::Observations;
@@ -9,7 +10,12 @@ use crate::observe::Observations;
 pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     let mut status = status(state, &Observations::new(Timestamp::EPOCH), group);
     status.stale = Some(stale);
-    status.troubles = state.troubles.all().to_vec();
+    let mut conditions =
+        recorded_conditions(state, state.troubles.all(), stale.leader_heard.unwrap_or_default(), &status);
+    if status.leader.is_none() {
+        conditions.push(quorum_lost(&format!("the server at {}", status.api)));
+    }
+    status.conditions = sorted(conditions);
     for service in &mut status.services {
         for replica in &mut service.replicas {
             let lost = |node| state.nodes.get(node).is_some_and(|record| record.lost);

@@ -4,6 +4,7 @@ use icefield_api::{HoldStatus, SCHEMA, ServerStatus, ServiceStatus, Status};
 use icefield_spec::ServiceName;
 
 use super::base::bases;
+use super::conditions::conditions;
 use super::job_status::job_statuses;
 use super::leftovers::leftovers;
 use super::node_status::nodes;
@@ -43,7 +44,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         let leftovers = leftovers.get(name).map_or(&[][..], Vec::as_slice);
         service_status(state, seen, &wanted, name, leftovers)
     };
-    Status {
+    let status = Status {
         schema: SCHEMA,
         index: status_index(state, seen),
         cluster: spec.map(|spec| spec.cluster.clone()),
@@ -51,17 +52,18 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         leader: group.leader,
         revision: state.history.back().map(|entry| entry.revision),
         servers: group.servers,
-        troubles: seen.troubles().all().to_vec(),
+        conditions: Vec::new(),
         rebalance: state.rebalance.as_ref().map(Rebalance::status),
         reservations: state.reservations.held().cloned().collect(),
         hold: hold(seen),
         services: names.into_iter().filter_map(service).collect(),
-        jobs: job_statuses(state),
+        jobs: job_statuses(state, Some(seen)),
         bases: bases(state, seen),
         nodes: nodes(state, seen),
         declared_by: spec.map(|spec| spec.declared_by.clone()).unwrap_or_default(),
         stale: None,
-    }
+    };
+    Status { conditions: conditions(state, seen, &status), ..status }
 }
 
 /// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are left out.

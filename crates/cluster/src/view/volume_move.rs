@@ -1,6 +1,6 @@
 use icefield_api::{ErrorBody, ErrorCode, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::VolumeFolder;
+use icefield_plan::VolumeId;
 use icefield_spec::Name;
 
 use crate::State;
@@ -13,8 +13,8 @@ pub struct MovableVolumes {
     pub replica: ReplicaId,
     /// Their node.
     pub from: Name,
-    /// Their folder there.
-    pub folder: VolumeFolder,
+    /// The volumes.
+    pub ids: Vec<VolumeId>,
 }
 
 /// Checks that the volumes of `owner` can move to `node`, and that their replica can run there.
@@ -29,5 +29,5 @@ pub fn movable_volumes(state: &State, owner: &VolumeOwner, node: &Name) -> Resul
         let details = excluded.iter().filter(|one| one.nodes > 0).map(|one| format!("{}: {}", one.rule, one.fix));
         return Err(ErrorBody { details: details.collect(), ..ErrorBody::new(ErrorCode::Conflict, message) });
     }
-    Ok(MovableVolumes { folder: state.folder_of(&replica), replica, from })
+    Ok(MovableVolumes { ids: state.volumes.attached(owner).map(|record| record.id).collect(), replica, from })
 }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{Alive, Capacity, Heartbeat};
+use icefield_api::{
+    Alive, Capacity, Heartbeat, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner,
+};
 use icefield_placement::ReplicaId;
-use icefield_plan::{Generation, GenerationNumber, PlannedReplica};
+use icefield_plan::{Generation, GenerationNumber, PlannedReplica, VolumeId};
 use icefield_spec::{Bytes, Cpu, Millis, Timestamp};
 
 use crate::process::Process;
@@ -25,6 +27,8 @@ pub(crate) struct Agent {
     /// The newest generation that it has received.
     newest: Option<Generation>,
     pub(crate) processes: BTreeMap<ReplicaId, Process>,
+    /// The volumes on its disk.
+    pub(crate) disk: BTreeMap<VolumeId, StoredVolume>,
     /// The node's system, if its agent activates any.
     pub(crate) system: Option<System>,
     /// The replicas that it reports as killed for want of memory.
@@ -110,11 +114,21 @@ impl Agent {
     }
 
     /// Receives the answer to the message that was sent at `sent`.
-    pub(crate) fn hear(&mut self, sent: u64, known: bool, fence: Option<Millis>, newest: Option<Generation>, now: u64) {
+    pub(crate) fn hear(
+        &mut self,
+        sent: u64,
+        known: bool,
+        fence: Option<Millis>,
+        mut newest: Option<Generation>,
+        now: u64,
+    ) {
         self.known = known;
         self.fence = self.fence.max(fence.map_or(0, |fence| sent + fence.get()));
         for process in self.processes.values_mut() {
             process.fence = process.fence.map(|before| before.max(self.fence));
+        }
+        if let Some(offered) = newest.as_mut().filter(|offered| offered.plan.recovering) {
+            offered.plan.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.plan));
         }
         self.newest = newest;
         if now >= self.paused {
@@ -139,9 +153,19 @@ impl Agent {
     /// Starts new replicas; singletons only while it may run them.
     fn start(&mut self, now: u64) {
         let Some(plan) = self.newest.as_ref().map(|generation| &generation.plan) else { return };
-        for (replica, PlannedReplica { restart, .. }) in &plan.replicas {
+        for (replica, PlannedReplica { restart, volumes, .. }) in &plan.replicas {
             let unit = &plan.unit(replica).expect("a plan holds the unit of each of its replicas").unit;
-            if unit.is_singleton() && now >= self.fence {
+            for (key, planned) in volumes {
+                let owner = VolumeOwner::of(replica, unit.once);
+                if let Some(metadata) = VolumeMetadata::update(planned, &owner, key, self.disk.get(&planned.id)) {
+                    self.disk.insert(planned.id, StoredVolume { metadata: Some(metadata), mounted: false });
+                }
+            }
+            let is_ready = |key| {
+                let planned = volumes.get(key).filter(|planned| planned.preparation.is_none());
+                planned.is_some_and(|planned| VolumeFault::of(planned, self.disk.get(&planned.id)).is_none())
+            };
+            if !unit.local_volumes().all(is_ready) || unit.is_singleton() && now >= self.fence {
                 continue;
             }
             let fence = unit.is_singleton().then_some(self.fence);
@@ -158,6 +182,7 @@ impl Agent {
             api: "https://10.0.0.1:1".parse().ok(),
             drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
             killed: self.killed.clone(),
+            inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.plan))),
             clock: self.clock.clone(),
             generation: self.number,
             replicas: self.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),

@@ -18,7 +18,7 @@ pub(crate) fn unit(version: &str) -> Unit {
 
 /// Returns a service that rolls out one replica at a time. Each must be healthy for a second, within ten.
 pub(crate) fn service(version: &str, replicas: u32) -> Service {
-    let update = Update { healthy_for: Millis::new(1_000), deadline: Millis::new(10_000), ..Update::default() };
+    let update = Update::timed(Millis::new(1_000), Millis::new(10_000));
     let rules = Rules { spread: vec![Spread::over("node")], ..Rules::default() };
     Service { rules, update, ..Service::new(replicas, unit(version)) }
 }
@@ -69,7 +69,12 @@ pub(crate) fn with_update(mut spec: Spec, change: impl FnOnce(&mut u32, &mut boo
 pub(crate) fn updated(nodes: u32, version: &str, replicas: u32, update: Update) -> Spec {
     let mut spec = web(nodes, version, replicas);
     let steps = spec.services["web"].update.clone();
-    let update = Update { healthy_for: steps.healthy_for, deadline: steps.deadline, ..update };
+    let update = Update {
+        healthy_for: steps.healthy_for,
+        first_healthy_for: steps.first_healthy_for,
+        deadline: steps.deadline,
+        ..update
+    };
     spec.services.get_mut("web").unwrap().update = update;
     spec
 }

@@ -79,9 +79,9 @@ fn a_removed_node_is_forgotten_until_its_agent_is_started_anew() {
     assert!(matches!(ask(&mut world, "n1", NodeAction::Remove), Applied::Refused(_)));
     ask(&mut world, "n1", NodeAction::ForceRemove);
     assert!(matches!(ask(&mut world, "n1", NodeAction::ForceRemove), Applied::Unchanged(_)));
-    world.until(10_000, |world| world.healthy("db") >= 2 && world.state.placed.on_node("n2").count() == 4);
-    assert!(world.messages().iter().any(|message| message.contains("volumes are given up: they were on n1")));
+    world.until(10_000, |world| world.state.placed.on_node("n2").count() == 3);
     world.run(10_000);
+    assert_eq!(world.node_of("db/0"), None, "it waits for its data");
     assert!(world.state.nodes["n1"].removed, "the same agent does not join again");
     world.agents.get_mut("n1").unwrap().restart();
     world.until(10_000, World::is_settled);

@@ -176,6 +176,8 @@ fn a_replica_whose_move_costs_more_leaves_only_a_node_in_more_danger() {
 #[test]
 fn one_replica_in_five_moves_in_a_day_and_one_at_a_time() {
     let mut web = auto(service("v1", 10));
+    // So that nothing moves for the sake of the spread.
+    web.rules.move_cost = Some(0);
     web.unit.cpu = Cpu::from_millis(100);
     let mut world = crowded(&spec(2, &[("web", web)]));
     world.count_anew();

@@ -1,8 +1,10 @@
 //! Replicas that are tied to their node by a volume there.
 
-use icefield_api::NodeAction;
-use icefield_cluster::Command;
-use icefield_spec::{Spec, Volume, VolumeSource};
+use icefield_api::{NodeAction, VolumeChoice, VolumeDetach};
+use icefield_cluster::state::VolumeStep;
+use icefield_cluster::{Applied, Command};
+use icefield_plan::VolumeId;
+use icefield_spec::{NamedVolume, Spec, Volume, VolumeSource};
 
 use crate::declare::{name, service, spec, store};
 use crate::world::World;
@@ -40,17 +42,154 @@ fn a_rollout_and_a_drain_leave_it_where_it_is() {
     assert_eq!(world.node_of("web/1"), Some(home));
 }
 
+/// Returns the volumes that the running processes of `replica` were planned with.
+fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
+    let replica: icefield_placement::ReplicaId = replica.parse().unwrap();
+    let nodes = world.agents.iter().filter(|(_, agent)| agent.processes.contains_key(&replica));
+    let plans = nodes.filter_map(|(node, _)| world.state.offered_plan(node));
+    plans.flat_map(|offered| offered.plan.replicas[&replica].volume_ids().into_values()).collect()
+}
+
+fn step(world: &mut World, step: VolumeStep) -> Applied {
+    world.propose(Command::Volume { at: world.time(), step })
+}
+
+#[track_caller]
+fn assert_refused(applied: Applied, reason: &str) {
+    assert!(matches!(&applied, Applied::Refused(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
+}
+
+#[track_caller]
+fn assert_condition(world: &World, text: &str) {
+    let conditions = world.status().conditions;
+    assert!(conditions.iter().any(|condition| condition.to_string().contains(text)), "{conditions:#?}");
+}
+
 #[test]
-fn it_starts_anew_elsewhere_once_its_node_is_declared_no_more() {
+fn a_replica_waits_for_an_undeclared_node_until_its_data_is_released() {
     let mut world = World::settled(&databases(3, "v1"));
     let home = world.node_of("web/1").unwrap();
+    let before = data_of(&world, "web/1");
     let mut without = databases(3, "v1");
     without.nodes.remove(&home);
     world.apply(&without);
+    world.run(20_000);
+    assert_eq!(data_of(&world, "web/1"), []);
+    assert_condition(&world, &format!("web/1 waits for its data on {home}, which is not declared"));
+
+    world.apply(&databases(3, "v1"));
     world.until(20_000, World::is_settled);
-    assert!(world.node_of("web/1").is_some_and(|node| node != home));
-    let reported = format!("web/1: its volumes no longer tie it to {home}: {home} is no longer declared");
-    assert!(world.messages().contains(&reported), "{:#?}", world.messages());
+    assert_eq!(data_of(&world, "web/1"), before);
+    let release = || VolumeStep::Release { owner: "web/1".parse().unwrap() };
+    assert!(matches!(step(&mut world, release()), Applied::Refused(_)), "it is in service");
+
+    world.apply(&without);
+    world.run(5_000);
+    step(&mut world, release());
+    world.until(20_000, World::is_settled);
+    assert_ne!(data_of(&world, "web/1"), before);
+    assert!(world.agents[&home].disk.contains_key(&before[0]), "released data stays on its disk");
+}
+
+#[test]
+fn a_service_that_was_dropped_or_scaled_down_gets_its_data_back() {
+    let mut world = World::settled(&databases(3, "v1"));
+    let before = data_of(&world, "web/1");
+    for mistake in [spec(3, &[("wbe", store("v1", 2))]), spec(3, &[("web", store("v1", 1))])] {
+        world.apply(&mistake);
+        world.until(20_000, World::is_settled);
+        world.apply(&databases(3, "v1"));
+        world.until(20_000, World::is_settled);
+        assert_eq!(data_of(&world, "web/1"), before);
+    }
+}
+
+#[test]
+fn a_key_is_dropped_only_after_a_command_that_names_it() {
+    let mut world = World::settled(&databases(3, "v1"));
+    let before = data_of(&world, "web/0");
+    let mut renamed = service("v1", 2);
+    renamed.unit.volumes.insert(name("pgdata"), Volume::default());
+    let renamed = spec(3, &[("web", renamed)]);
+    assert_refused(world.apply(&renamed), "icefield volume detach web data");
+    assert_refused(world.apply(&spec(3, &[("web", service("v1", 2))])), "would start without it");
+
+    step(&mut world, VolumeStep::Detach(VolumeDetach { service: name("web"), key: name("data") }));
+    world.apply(&renamed);
+    world.until(30_000, World::is_settled);
+    assert_ne!(data_of(&world, "web/0"), before);
+}
+
+#[test]
+fn a_renamed_service_takes_over_its_named_volume() {
+    let named = Some(NamedVolume { name: name("orders"), volume: name("data") });
+    let db = icefield_spec::Service { named_volume: named, ..store("v1", 1) };
+    let mut world = World::settled(&spec(3, &[("web", db.clone())]));
+    let before = data_of(&world, "web/0");
+    world.apply(&spec(3, &[("pg", db)]));
+    world.until(20_000, World::is_settled);
+    assert_eq!(data_of(&world, "pg/0"), before);
+}
+
+#[test]
+fn a_missing_directory_is_reported_and_never_created_again() {
+    let mut world = World::settled(&databases(3, "v1"));
+    let home = world.node_of("web/0").unwrap();
+    let agent = world.agents.get_mut(&home).unwrap();
+    let disk = std::mem::take(&mut agent.disk);
+    agent.processes.clear();
+    world.run(20_000);
+    assert!(world.agents[&home].disk.is_empty() && world.agents[&home].processes.is_empty());
+    assert_condition(&world, "its directory is missing");
+    world.agents.get_mut(&home).unwrap().disk = disk;
+    world.until(20_000, World::is_settled);
+}
+
+fn restore(world: &mut World, backup: icefield_cluster::State) {
+    world.state = backup;
+    world.state.begin_anew("s1", world.time());
+    world.change_leader();
+}
+
+#[test]
+fn a_restore_that_matches_the_nodes_ends_by_itself_once_all_have_reported() {
+    let mut world = World::settled(&databases(3, "v1"));
+    world.agents.get_mut("n3").unwrap().connected = false;
+    let backup = world.state.clone();
+    restore(&mut world, backup);
+    world.run(20_000);
+    assert_condition(&world, "n3 has not reported its volumes");
+    world.agents.get_mut("n3").unwrap().connected = true;
+    world.until(20_000, |world| world.state.recovery.is_none() && world.is_settled());
+}
+
+#[test]
+fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
+    let mut world = World::settled(&spec(3, &[]));
+    world.until(1_000, |world| world.state.nodes.len() == 3);
+    let backup = world.state.clone();
+    let db = spec(3, &[("web", store("v1", 1))]);
+    world.apply(&db);
+    world.until(20_000, World::is_settled);
+    let home = world.node_of("web/0").unwrap();
+    let before = data_of(&world, "web/0");
+
+    restore(&mut world, backup);
+    world.run(20_000);
+    assert_eq!(world.healthy("web"), 1);
+    assert_condition(&world, &format!("web/0 runs on {home}, and would be stopped there"));
+    world.apply(&db);
+    world.run(20_000);
+    assert_eq!(world.healthy("web"), 1);
+    assert_condition(&world, &format!("icefield volume use web/0 {home}"));
+    assert!(matches!(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), Applied::Refused(_)));
+
+    step(
+        &mut world,
+        VolumeStep::Use(VolumeChoice { owner: "web/0".parse().unwrap(), node: home, id: None, allow_outdated: false }),
+    );
+    world.until(20_000, |world| world.state.recovery.is_none() && world.is_settled());
+    assert_eq!(data_of(&world, "web/0"), before);
 }
 
 /// Returns a spec with one database whose volume is reached over the network.
@@ -65,7 +204,7 @@ fn on_network(nodes: u32) -> Spec {
 fn a_network_volume_ties_to_no_node_and_goes_on_only_once_the_last_one_has_given_it_up() {
     let mut world = World::settled(&on_network(3));
     let home = world.node_of("web/0").unwrap();
-    assert!(world.state.ties.is_empty());
+    assert!(world.state.volumes.is_empty());
     world.agents.get_mut(home.as_str()).unwrap().connected = false;
     // The model checks at every step that no two of them run at once.
     world.until(10_000, |world| world.healthy("web") == 0);

@@ -97,11 +97,9 @@ impl World {
         let logged = serde_json::to_string(&icefield_cluster::state::Proposal::from(command)).unwrap();
         let applied =
             self.state.apply(self.version, serde_json::from_str::<icefield_cluster::state::Proposal>(&logged).unwrap());
-        for service in self.state.ties.services() {
-            for (index, assignment) in self.state.placed.placement().service(service.as_str()) {
-                let tie = self.state.ties.get(&ReplicaId::new(service.clone(), index));
-                assert!(tie.is_none_or(|tie| *tie == assignment.node), "{service}/{index} is not where its data is");
-            }
+        for (replica, assignment) in self.state.placed.placement().iter() {
+            let pin = self.state.pinned_to(&replica);
+            assert!(pin.is_none_or(|pin| *pin == assignment.node), "{replica} is not where its data is");
         }
         for (node, number) in numbers {
             assert!(self.state.nodes[&node].generation >= number, "the generation of {node} fell");
@@ -208,7 +206,7 @@ impl World {
         for Change { replica, kind, .. } in changes {
             let (ChangeKind::Move { from, .. } | ChangeKind::Remove { from }) = kind else { continue };
             let declared = self.state.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
-            let bound = declared.is_none_or(|service| service.daemon) || self.state.ties.get(replica).is_some();
+            let bound = declared.is_none_or(|service| service.daemon) || self.state.pinned_to(replica).is_some();
             // A replica of a service that had none for a moment ends for that reason, not because of the drain.
             let is_needed =
                 |service: &Service| self.state.services[&replica.service].has(replica.index, service.replicas);

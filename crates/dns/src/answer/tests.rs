@@ -327,7 +327,7 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     listed.set_cluster(&label("prod"));
     listed.list(&web);
     let (lacking, zone) = (listed.lacking(), std::sync::Arc::new(std::sync::RwLock::new(listed)));
-    let forward = crate::Forward::default();
+    let forward = crate::Forward::To(Vec::new());
     let resolver = crate::resolver::Resolver::new(zone.clone(), &forward, ([127, 0, 0, 1], 53).into(), 1);
     let mut query = Builder::new_vec().question();
     query.push((Domain::<Vec<u8>>::from_chars("web.icefield".chars()).unwrap(), Rtype::A)).unwrap();

@@ -100,7 +100,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
 fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Package<'_>>) {
     let unit = service.unit;
     let _ = writeln!(out, "#\n# What the replicas of {} have in common, wherever they run.", service.service);
-    if let Some(health) = &unit.health {
+    if let Some(health) = unit.health.as_ref().or(unit.liveness.as_ref()) {
         let kind = match health.probe {
             Probe::Http { .. } => "http",
             Probe::Grpc { .. } => "grpc",

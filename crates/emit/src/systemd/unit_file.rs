@@ -40,7 +40,7 @@ pub(super) fn text(
 
     let mut out = String::with_capacity(1024);
     let _ = writeln!(out, "# Made by Icefield from the cluster \"{}\"; edits are lost.", plan.cluster);
-    if let Some(health) = &unit.health {
+    if let Some(health) = unit.health.as_ref().or(unit.liveness.as_ref()) {
         let interval = health.interval;
         let _ = writeln!(out, "# Its health check (every {interval}) is made by Icefield's agent; systemd has none.");
     }

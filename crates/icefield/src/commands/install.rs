@@ -2,10 +2,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use icefield_agent::is_public;
 use icefield_machine::install::{
     FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey,
 };
-use icefield_pki::JoinToken;
+use icefield_pki::{Bundle, JoinToken};
 use icefield_spec::{Millis, Name};
 
 use super::apply::confirmed;
@@ -27,7 +28,7 @@ const TOKEN_VALIDITY: Millis = Millis::new(600_000);
 /// It shows what it will do, asks, copies this program to /usr/local/bin, writes units for systemd, and starts them. The machine
 /// joins the cluster that you are logged in to, or forms a new one. The command can be repeated. It needs root, or sudo without
 /// a password.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct InstallArgs {
     /// The machine, if it is not this one
     #[arg(long, value_name = "ssh://USER@HOST")]
@@ -53,6 +54,10 @@ pub(crate) struct InstallArgs {
     /// Join the cluster of --server with this token, or with the one in @FILE, instead of making one with your login
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
+    /// Let a machine join again after its removal or a restore. Its node keeps its volumes. Its server, if that is no member, is
+    /// stopped and its data directory renamed; --as-server starts a new one
+    #[arg(long, conflicts_with = "new_cluster")]
+    rejoin: bool,
     /// Install this program instead of the running one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -67,7 +72,7 @@ pub(crate) struct InstallArgs {
 }
 
 /// The option for the SSH program.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(super) struct SshArgs {
     /// The SSH program with its options, separated by spaces
     #[arg(long, env = "ICEFIELD_SSH", value_name = "COMMAND", default_value = "ssh")]
@@ -85,6 +90,9 @@ impl SshArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, CommandError> {
+    // The file may be a pipe, which can be read only once.
+    let token = arguments.token.as_deref().map(token_or_file).transpose()?;
+    let arguments = &InstallArgs { token, ..arguments.clone() };
     let shell = arguments.on.clone().map_or(Shell::Local, |target| arguments.ssh.shell(target, &[]));
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
     let survey = Survey::of(&shell).map_err(|error| {
@@ -110,6 +118,20 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         };
     }
     output::line(&format!("{place} becomes {roles} of {of}, as {name} at {address}:"))?;
+    if installation.rejoins {
+        let reason = if arguments.rejoin {
+            ", and stop the replicas that this cluster does not know"
+        } else {
+            ", because the node's certificate has expired"
+        };
+        output::line(&format!("{} join again{reason}", style("+").green()))?;
+    }
+    if installation.agent && is_public(*address) {
+        output::line(&format!(
+            "{} close the ports of replicas to the outside, because the address is public",
+            style("+").green()
+        ))?;
+    }
     for step in &steps {
         output::line(&format!("{} {step}", style("+").green()))?;
         if let (Step::WriteUnit(unit), true) = (step, arguments.dry_run) {
@@ -123,18 +145,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         return Err(CommandError::new("nothing was changed"));
     }
     for step in &steps {
-        let first = match step {
-            Step::StartServer if survey.server.is_some() => None,
-            Step::StartServer if arguments.new_cluster => Some(FirstStart::NewCluster),
-            Step::StartServer => Some(FirstStart::Join(arguments.join_token(cluster, TokenHolder::Server)?)),
-            Step::StartAgent if survey.node.is_some() => None,
-            Step::StartAgent if arguments.new_cluster => {
-                Some(FirstStart::Join(first_node_token(&shell, &installation)?))
-            }
-            // A token for any new node cannot push out another machine that has the same host name.
-            Step::StartAgent => Some(FirstStart::Join(arguments.join_token(cluster, TokenHolder::Node(None))?)),
-            Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => None,
-        };
+        let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
         installation.take(step, &shell, first).map_err(|error| {
             CommandError::caused_by(format!("cannot {step}"), &error)
                 .hint("the same command goes on when the cause is gone")
@@ -148,27 +159,38 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
 }
 
 impl InstallArgs {
+    /// Returns the order for a step that starts something for the first time.
+    fn first_start(
+        &self,
+        step: &Step,
+        cluster: &ClusterArgs,
+        shell: &Shell,
+        survey: &Survey,
+        installation: &Installation,
+    ) -> Result<Option<FirstStart>, CommandError> {
+        let token = match step {
+            Step::StartServer if survey.server.is_some() && !installation.retires_server => return Ok(None),
+            Step::StartServer if self.new_cluster => return Ok(Some(FirstStart::NewCluster)),
+            Step::StartServer => self.join_token(cluster, TokenHolder::Server)?,
+            Step::StartAgent if installation.rejoins => {
+                self.join_token(cluster, TokenHolder::Node(Some(installation.name.clone())))?
+            }
+            Step::StartAgent if survey.node.is_some() => return Ok(None),
+            Step::StartAgent if self.new_cluster => first_node_token(shell, installation)?,
+            // A token for any new node cannot push out another machine that has the same host name.
+            Step::StartAgent => self.join_token(cluster, TokenHolder::Node(None))?,
+            Step::RetireServer | Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => {
+                return Ok(None);
+            }
+        };
+        Ok(Some(FirstStart::Join(token)))
+    }
+
     /// Decides what the machine is to run, and refuses what would harm it.
     fn installation(&self, cluster: &ClusterArgs, survey: &Survey, place: &str) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
             return Err(CommandError::new(format!("{place} runs no systemd whose units can be written"))
                 .hint("on NixOS, use the module services.icefield"));
-        }
-        // The program of a server that is there already would change, so its unit is kept up to date, too.
-        let server = self.new_cluster || self.as_server || survey.server.is_some();
-        if self.no_agent && !server {
-            return Err(
-                CommandError::new("--no-agent leaves nothing to install").hint("add --as-server or --new-cluster")
-            );
-        }
-        if self.git && !server {
-            return Err(
-                CommandError::new("a git endpoint runs beside a server").hint("add --as-server or --new-cluster")
-            );
-        }
-        if self.token.is_some() && server && survey.server.is_none() && !self.no_agent {
-            return Err(CommandError::new("a token is for a server or for a node, and this machine is to be both")
-                .hint("install the server with --no-agent first, then the node with another token"));
         }
         let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
         if known.iter().any(|name| name.is_empty()) {
@@ -187,18 +209,26 @@ impl InstallArgs {
             return Err(CommandError::new(format!("{place} is {other} already, and cannot be renamed"))
                 .hint("leave --name out"));
         }
-        if survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)? {
+        let is_foreign_node = survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)?;
+        let retires_server = self.has_foreign_server(cluster, survey, &name)?;
+        if (is_foreign_node || retires_server) && !self.rejoin {
+            let role = if is_foreign_node { "node" } else { "server" };
             return Err(CommandError::new(format!(
-                "{place} is a node of another cluster, or was removed from this one"
+                "{place} is a {role} of another cluster, or was removed from this one"
             ))
-            .hint("docs/install.md shows how to remove Icefield from it, with its data"));
+            .hint(
+                "--rejoin lets it join this cluster, and keeps its data; docs/install.md shows how to remove the data",
+            ));
         }
-        let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
-        let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
-            let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
-                .hint("--address names one")
-        })?;
+        let server = self.runs_server(survey.server.is_some() && !retires_server)?;
+        let address = self.address(survey, place)?;
+        let has_expired = survey.node_expiry.is_some_and(|expiry| expiry <= connect::now());
+        // A token does not tell whether the node was removed.
+        let rejoin_token = if self.rejoin && !self.no_agent { self.token()? } else { None };
+        if rejoin_token.as_ref().is_some_and(|token| Some(token.id()) == survey.node_token) {
+            return Err(CommandError::new(format!("{name} has joined with this token before"))
+                .hint(format!("`icefield join-token create --node {name}` makes a new one")));
+        }
         let program = Program::read(&self.program.clone().unwrap_or_else(|| crate::own_binary().into()))?;
         Ok(Installation {
             name,
@@ -206,15 +236,73 @@ impl InstallArgs {
             server,
             git: self.git,
             agent: !self.no_agent,
+            rejoins: !self.no_agent
+                && survey.node.is_some()
+                && (is_foreign_node || has_expired || rejoin_token.is_some()),
+            retires_server,
             servers: self.servers(cluster, address)?,
             program,
         })
     }
 
+    /// Returns true if the machine is to run a server, and refuses options that do not fit that.
+    fn runs_server(&self, has_server: bool) -> Result<bool, CommandError> {
+        // The program of a server that is there already would change, so its unit is kept up to date, too.
+        let server = self.new_cluster || self.as_server || has_server;
+        if self.no_agent && !server {
+            return Err(
+                CommandError::new("--no-agent leaves nothing to install").hint("add --as-server or --new-cluster")
+            );
+        }
+        if self.git && !server {
+            return Err(
+                CommandError::new("a git endpoint runs beside a server").hint("add --as-server or --new-cluster")
+            );
+        }
+        if self.token.is_some() && server && !has_server && !self.no_agent {
+            return Err(CommandError::new("a token is for a server or for a node, and this machine is to be both")
+                .hint("install the server with --no-agent first, then the node with another token"));
+        }
+        Ok(server)
+    }
+
+    /// Returns true if the machine has a server that was removed, or that belongs to the cluster from before a restore.
+    fn has_foreign_server(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+        if self.new_cluster || survey.server.is_none() || !survey.server_has_state {
+            return Ok(false);
+        }
+        // A join token gives no list of the members.
+        if let Some(token) = self.token()? {
+            return Ok(survey.server_was_removed || !trusts(survey.server_bundle.as_ref(), &token));
+        }
+        let members = connect::runtime()?.block_on(connect::require(cluster)?.members())?;
+        Ok(!members.servers.iter().any(|server| server.name == name.as_str()))
+    }
+
+    /// Chooses the address of the machine's server and node.
+    fn address(&self, survey: &Survey, place: &str) -> Result<IpAddr, CommandError> {
+        let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
+        let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
+            let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
+                .hint("--address names one")
+        })?;
+        if !self.no_agent && is_public(address) && !survey.has_nft {
+            return Err(CommandError::new(format!(
+                "{address} is public, and {place} has no nftables to protect its replicas"
+            ))
+            .hint("Debian: apt install nftables"));
+        }
+        Ok(address)
+    }
+
     /// Returns false if the node that a machine is already does not belong to the cluster that it is to be installed for.
     fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
-        if self.new_cluster || self.token.is_some() {
-            return Ok(!self.new_cluster || survey.server.is_some());
+        if self.new_cluster {
+            return Ok(survey.server.is_some());
+        }
+        if let Some(token) = self.token()? {
+            return Ok(trusts(survey.node_bundle.as_ref(), &token));
         }
         let status = connect::runtime()?.block_on(connect::require(cluster)?.status(None, connect::NO_WAIT))?;
         Ok(status.nodes.iter().any(|node| node.name == *name && node.enrolled))
@@ -236,8 +324,9 @@ impl InstallArgs {
             connect::server_urls(&cluster.server)?
         } else {
             let client = connect::find(cluster)?.ok_or_else(|| {
-                CommandError::new("you are logged in to no cluster")
-                    .hint("--new-cluster forms one; `icefield login URL` is for one that exists")
+                CommandError::new("you are logged in to no cluster").hint(
+                    "`icefield login URL`, or use --on from a machine that is logged in; --new-cluster forms a new one",
+                )
             })?;
             connect::runtime()?.block_on(server_urls(&client))?
         };
@@ -254,14 +343,24 @@ impl InstallArgs {
         }
     }
 
+    /// Returns the token of `--token`.
+    fn token(&self) -> Result<Option<JoinToken>, CommandError> {
+        self.token.as_deref().map(parse).transpose()
+    }
+
     fn join_token(&self, cluster: &ClusterArgs, holder: TokenHolder) -> Result<JoinToken, CommandError> {
-        match &self.token {
-            Some(token) => parse(&token_or_file(token)?),
+        match self.token()? {
+            Some(token) => Ok(token),
             None => {
                 connect::runtime()?.block_on(join_token::create(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
             }
         }
     }
+}
+
+/// Returns true if `bundle` has the CA that `token` names.
+fn trusts(bundle: Option<&Bundle>, token: &JoinToken) -> bool {
+    bundle.is_some_and(|bundle| bundle.contains(token.authority()))
 }
 
 /// Makes the token for the node of a new cluster's first machine. That happens there, because its address may be private.

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use icefield_api::operations::CancelJob;
 use icefield_api::{ErrorCode, RunOutcome};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{Millis, ServiceName};
@@ -40,6 +41,13 @@ enum JobCommand {
         #[arg(long, value_name = "TIME", default_value = "1h")]
         timeout: Millis,
     },
+    /// Stops the run of a job that is under way or pending
+    ///
+    /// Its schedule, if it has one, does not change.
+    Cancel {
+        /// The job
+        job: ServiceName,
+    },
     /// Shows the last runs of a job with their attempts, newest first
     ///
     /// `icefield logs NAME/ATTEMPT` shows what an attempt wrote. Each node keeps the last ten attempts of a job.
@@ -76,6 +84,15 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
                 connect::warn_if_stale(history.stale.as_ref());
             }
             Ok(0)
+        }
+        JobCommand::Cancel { job } => {
+            let client = connect::require(cluster)?;
+            runtime.block_on(async {
+                let job = &full_name(&client, job).await?;
+                let run = known(&client, client.call(CancelJob, [job], &()).await, job).await?.run;
+                output::line(&format!("run {run} of {job} is cancelled"))?;
+                Ok(0)
+            })
         }
         JobCommand::Run { job, no_wait, timeout } => {
             let client = connect::require(cluster)?;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use icefield_api::operations::ListServers;
 use icefield_client::{Client, MetricsOf};
+use icefield_fs::write_private;
 use icefield_metrics::files::prometheus_config;
 use icefield_plan::ReplicaId;
 use icefield_spec::{Name, ReplicaIndex};
@@ -11,7 +12,6 @@ use icefield_spec::{Name, ReplicaIndex};
 use super::naming::{full_name, service_or_replica};
 use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
-use crate::own_files::write_own;
 use crate::{connect, output};
 
 /// Prints metrics, or sets up a Prometheus for them
@@ -90,7 +90,7 @@ async fn configure(client: &Client, folder: &Path, agent_port: Option<u16>) -> R
                 .then(|| format!("(umask 077; icefield token create prometheus --role viewer > {})", token.display())),
         );
     } else if let Some(local) = connect::local_token(&servers)? {
-        write_own(&token, local.reveal().as_bytes()).map_err(cannot)?;
+        write_private(&token, local.reveal().as_bytes()).map_err(cannot)?;
         output::line(&format!("wrote the token of the dev cluster to {}", token.display()))?;
     }
     next.push(format!(

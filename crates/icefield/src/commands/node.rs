@@ -1,7 +1,6 @@
 use clap::{Args, Subcommand};
-use icefield_api::{ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus, Trouble, VolumeState};
+use icefield_api::{ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
 use icefield_client::{Client, ClientError};
-use icefield_pki::Identity;
 use icefield_spec::Name;
 use serde_json::json;
 
@@ -81,10 +80,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
             let status = runtime.block_on(client.stale(stale.stale).status(None, connect::NO_WAIT))?;
             if json.json {
                 let mut answer = json!({ "schema": status.schema, "nodes": status.nodes });
-                let is_node = |trouble: &&Trouble| matches!(trouble.machine, Identity::Node(_));
-                let troubles: Vec<&Trouble> = status.troubles.iter().filter(is_node).collect();
-                if !troubles.is_empty() {
-                    answer["troubles"] = json!(troubles);
+                let of_nodes = status.conditions.iter().filter(|condition| condition.subject.starts_with("node/"));
+                let conditions: Vec<_> = of_nodes.collect();
+                if !conditions.is_empty() {
+                    answer["conditions"] = json!(conditions);
                 }
                 if let Some(stale) = &status.stale {
                     answer["stale"] = json!(stale);
@@ -92,7 +91,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
                 output::json(&answer)?;
             } else {
                 let table = if *clocks { render::clocks } else { render::nodes };
-                output::print(&table(&status.nodes, &status.troubles))?;
+                output::print(&table(&status.nodes, &status.conditions))?;
                 connect::warn_if_stale(status.stale.as_ref());
             }
             return Ok(0);
@@ -113,7 +112,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
         NodeCommand::Uncordon { node } => (node, NodeAction::Uncordon),
         NodeCommand::Remove { node, force, yes } => {
             if !yes {
-                runtime.block_on(agree_to_lose_data(&client, node))?;
+                runtime.block_on(confirm_waiting_replicas(&client, node))?;
             }
             (node, if *force { NodeAction::ForceRemove } else { NodeAction::Remove })
         }
@@ -130,15 +129,18 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
 }
 
 /// Asks a person for confirmation if replicas have their data on a node that is to be removed.
-async fn agree_to_lose_data(client: &Client, node: &Name) -> Result<(), CommandError> {
+async fn confirm_waiting_replicas(client: &Client, node: &Name) -> Result<(), CommandError> {
     let volumes = client.volumes().await?.volumes;
-    let is_tied = |state| matches!(state, VolumeState::Used | VolumeState::Waiting);
-    let tied = volumes.iter().filter(|volume| volume.node == *node && is_tied(volume.state));
-    let tied: Vec<String> = tied.map(|volume| volume.owner.to_string()).collect();
-    if tied.is_empty() {
+    let attached = volumes.iter().filter(|volume| volume.node == *node && volume.state.is_attached());
+    let mut owners: Vec<String> = attached.map(|volume| volume.owner.to_string()).collect();
+    owners.dedup();
+    if owners.is_empty() {
         return Ok(());
     }
-    output::line(&format!("{} will start elsewhere with no data: what they have stays on {node}", tied.join(", ")))?;
+    output::line(&format!(
+        "{} will wait for the data on {node}; `icefield volume move` takes it along first, and `icefield volume release` gives it up",
+        owners.join(", ")
+    ))?;
     match apply::confirmed(&format!("Remove {node}?"))? {
         true => Ok(()),
         false => Err(CommandError::new(format!("{node} was not removed"))),

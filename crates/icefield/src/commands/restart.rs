@@ -82,7 +82,10 @@ fn service_state(service: &ServiceStatus) -> FollowState {
         (None, RolloutState::Progressing | RolloutState::RollingBack) => {
             FollowState::Done(format!("{name} goes to another revision, which starts all its replicas anew"))
         }
-        (None, _) => FollowState::Done(format!("{name} is restarted: {} healthy", service.healthy)),
+        // An extra replica may still be stopping.
+        (None, _) => {
+            FollowState::Done(format!("{name} is restarted: {} healthy", service.healthy.min(service.desired)))
+        }
     }
 }
 

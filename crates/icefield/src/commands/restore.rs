@@ -61,11 +61,13 @@ pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
     let restored = icefield_server::restore(&disk, me, icefield_raft::new_group(), &content, secrets);
     let restored = restored.map_err(|error| failed(&error))?;
     output::line(&format!("{} holds the state as of version {}", data.display(), restored.version))?;
-    output::line(&format!("start it: icefield server --name {name} --listen {listen} --data {}", data.display()))?;
+    output::line(&format!(
+        "start its server with --name {name} --listen {listen}; an installed one must own the files"
+    ))?;
     if restored.left_authority {
         output::line(&format!(
             "it will have another certificate authority: log in with {} once it runs, let each machine join again \
-             (`icefield join-token create`), and give people new tokens (`icefield token rotate NAME`)",
+             (`icefield install --rejoin`), and give people new tokens (`icefield token rotate NAME`)",
             data.join("admin-token").display()
         ))?;
     }

@@ -41,6 +41,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8,
     let login = LoginFile::path().ok();
     let mut findings = hardening::check_files(&programs, data, login.as_deref());
     findings.extend(hardening::check_programs(&programs));
+    findings.extend(hardening::Exposure::read(&programs).iter().flat_map(hardening::Exposure::check));
     findings.extend(of_cluster(cluster));
     if json.json {
         output::json(&serde_json::json!({ "schema": SCHEMA, "findings": findings }))?;

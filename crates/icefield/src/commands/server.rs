@@ -1,4 +1,5 @@
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -6,7 +7,7 @@ use icefield_api::is_local_url;
 use icefield_client::{Http, HttpOptions, IdentityFolder};
 use icefield_cluster::reconcile::Config;
 use icefield_raft::{FolderDisk, Timings};
-use icefield_server::{AuditSink, Begin, Security, Server, ServerConfig, ServerError, StartError};
+use icefield_server::{AuditSink, Begin, Clock, Security, Server, ServerConfig, ServerError, StartError};
 use icefield_spec::Millis;
 
 use crate::clock_arguments::ChronyArgument;
@@ -65,7 +66,7 @@ pub(crate) struct ServerArgs {
     plain: Option<PathBuf>,
     /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or
     /// @FILE with one of these; may be given several times
-    #[arg(long, value_name = "SINK")]
+    #[arg(long, env = "ICEFIELD_AUDIT_TO", hide_env_values = true, value_name = "SINK")]
     audit_to: Vec<String>,
     /// The folder with the programs that telemetry() may name for alerts
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
@@ -73,8 +74,8 @@ pub(crate) struct ServerArgs {
     /// The folder with the programs that acme() may name for DNS records
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
     dns_programs: PathBuf,
-    /// The time between a leader's heartbeats, from 75ms to 1s. Servers must answer each other within it, so raise it on all of them
-    /// if they are slow or far apart. A dead leader is replaced after six to ten times as long
+    /// The time between a leader's heartbeats, from 75ms to 1s. A round trip between servers must take well under four times that, so
+    /// raise it on all of them if they are far apart. A dead leader is replaced after six to ten times as long
     #[arg(long, env = "ICEFIELD_HEARTBEAT", value_name = "TIME", default_value = "75ms", value_parser = heartbeat)]
     heartbeat: Millis,
     /// The folder for the server's state; no two servers may share one
@@ -128,46 +129,67 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         cluster: Config::default(),
         templates: crate::template_worker(),
     };
-    runtime.block_on(async {
-        let failed = |error: &dyn std::error::Error| CommandError::caused_by("the server cannot start", error);
-        let refused = |error: StartError| {
-            let code = if matches!(error, StartError::Removed(_)) { REMOVED } else { 1 };
-            failed(&error).code(code)
-        };
-        let started = match config.security {
-            Security::Plain(_) => {
-                let listener = dev::listen(config.listen).map_err(|error| failed(&error))?;
-                Server::start_on(listener, config).await
-            }
-            Security::Tls { .. } => Server::start(config).await,
-        };
-        let server = started.map_err(refused)?;
-        if let Some(path) = server.admin_token() {
-            output::line(&format!(
-                "the cluster has a certificate authority now; the token of its first admin is in {}\n\
+    if runtime.block_on(serve(config))? == Shutdown::ClockStepped {
+        drop(runtime);
+        tracing::warn!("the machine's clock was set, so the server restarts with the new time");
+        let error = std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
+        return Err(CommandError::caused_by("the server cannot restart", &error));
+    }
+    Ok(0)
+}
+
+/// The reason why a server has shut down in good order.
+#[derive(PartialEq, Eq)]
+enum Shutdown {
+    Signal,
+    ClockStepped,
+}
+
+async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
+    let joins = matches!(config.begin, Begin::Join { .. });
+    // `icefield dev` has no certificates, and its clock steps whenever a laptop wakes up.
+    let follows_clock = matches!(config.security, Security::Tls { .. });
+    let clock = Clock::start();
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by("the server cannot start", error);
+    let refused = |error: StartError| {
+        let code = if matches!(error, StartError::Removed(_)) { REMOVED } else { 1 };
+        failed(&error).code(code)
+    };
+    let started = match config.security {
+        Security::Plain(_) => {
+            let listener = dev::listen(config.listen).map_err(|error| failed(&error))?;
+            Server::start_on(listener, config).await
+        }
+        Security::Tls { .. } => Server::start(config).await,
+    };
+    let server = started.map_err(refused)?;
+    if let Some(path) = server.admin_token() {
+        output::line(&format!(
+            "the cluster has a certificate authority now; the token of its first admin is in {}\n\
                  log in with it: icefield login https://{} < {}",
-                path.display(),
-                server.address(),
-                path.display()
-            ))?;
+            path.display(),
+            server.address(),
+            path.display()
+        ))?;
+    }
+    if joins {
+        output::line(&format!(
+            "this server is at {}; `icefield member list` shows when it has caught up and votes",
+            server.address()
+        ))?;
+    }
+    let mut shutdown = Shutdown::Signal;
+    let until = async {
+        tokio::select! {
+            _ = shutdown_signal() => {}
+            () = clock.wait_for_step(), if follows_clock => shutdown = Shutdown::ClockStepped,
         }
-        if joins {
-            output::line(&format!(
-                "this server is at {}; `icefield member list` shows when it has caught up and votes",
-                server.address()
-            ))?;
-        }
-        server
-            .run_until(async {
-                shutdown_signal().await;
-            })
-            .await
-            .map_err(|error| {
-                let code = if matches!(error, ServerError::Removed(_)) { REMOVED } else { 1 };
-                CommandError::caused_by("the server has ended", &error).code(code)
-            })?;
-        Ok(0)
-    })
+    };
+    server.run_until(until).await.map_err(|error| {
+        let code = if matches!(error, ServerError::Removed(_)) { REMOVED } else { 1 };
+        CommandError::caused_by("the server has ended", &error).code(code)
+    })?;
+    Ok(shutdown)
 }
 
 /// Returns what a server gets from the rest of the program.

@@ -53,6 +53,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
         let replicas = status.services.iter().flat_map(|service| &service.replicas);
         let own: BTreeSet<Name> = replicas.filter_map(|replica| replica.node.clone()).collect();
         status.nodes.retain(|node| own.contains(&node.name));
+        status.conditions.retain(|condition| condition.is_about("service", service.as_str()));
         status.jobs.clear();
         status.bases.clear();
     }

@@ -1,7 +1,9 @@
 use clap::{Args, Subcommand};
-use icefield_api::{VolumeChoice, VolumeOwner, VolumeState};
+use icefield_api::operations::{DetachVolume, ResumeVolumes};
+use icefield_api::{ConditionKind, VolumeChoice, VolumeDetach, VolumeOwner, VolumeRemoval};
 use icefield_client::Client;
-use icefield_spec::Name;
+use icefield_plan::VolumeId;
+use icefield_spec::{Name, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
@@ -23,7 +25,7 @@ pub(crate) struct VolumeArgs {
 
 #[derive(Debug, Subcommand)]
 enum VolumeCommand {
-    /// Lists the volumes, including those that were left behind
+    /// Lists the volumes, including orphaned ones
     List {
         #[command(flatten)]
         json: JsonArgs,
@@ -48,9 +50,9 @@ enum VolumeCommand {
     ///
     /// The replica is stopped for a moment when everything has arrived. If anything fails, it keeps its data.
     Import(VolumeImportArgs),
-    /// Lets a replica start on another node, with empty volumes
+    /// Gives up the data of a replica or job, which then starts with empty volumes
     ///
-    /// For a node that is lost or drained, if the replica need not wait for its data. The data stays there until it is removed.
+    /// For data that is lost, or on a node that will not return. The old volumes stay on their node until they are removed.
     Release {
         /// The replica, like db/0, or the job
         owner: VolumeOwner,
@@ -58,27 +60,48 @@ enum VolumeCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Lets a replica start with volumes that it left behind, instead of newer ones elsewhere
+    /// Lets a replica or job continue with its volumes on one node, and orphans the others
     ///
-    /// Only while the replica is not declared: for example after `icefield scale db 0`, and before `icefield scale db --reset`.
+    /// It resolves a conflict after a restore, and brings back released volumes. A replica that runs on other data must be stopped
+    /// first: `icefield scale db 0`.
     Use {
-        /// The former owner: a replica, like db/0, or a job
+        /// The replica, like db/0, or the job
         owner: VolumeOwner,
         /// The node with the volumes
         node: Name,
-        /// The volumes' namespace, needed if several namespaces have volumes of that owner there
-        #[arg(long, value_name = "NAME")]
-        namespace: Option<Name>,
+        /// The volume to use if the node has several with one key
+        #[arg(long)]
+        id: Option<VolumeId>,
+        /// Use this copy although another node has a newer one, and give up what was written there
+        #[arg(long)]
+        allow_outdated: bool,
     },
-    /// Removes volumes that were left behind, with all their data
+    /// Allows the next release of a service or job to drop one of its volumes
+    ///
+    /// Without this, a file that removes or renames the volume's key is refused. The data stays on its node, orphaned.
+    Detach {
+        /// The service or the job
+        service: ServiceName,
+        /// The volume's key in its `volumes`
+        key: Name,
+    },
+    /// Ends the recovery after a restore, although nodes differ from the backup
+    ///
+    /// Replicas with volumes are then stopped and started as the restored spec says. Conflicts between copies must be resolved first.
+    Resume {
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Deletes orphaned volumes, with all their data
     Remove {
         /// The former owner: a replica, like db/0, or a job
         owner: VolumeOwner,
         /// The node with the volumes
         node: Name,
-        /// The volumes' namespace, needed if several namespaces have volumes of that owner there
-        #[arg(long, value_name = "NAME")]
-        namespace: Option<Name>,
+        /// Delete only this volume
+        #[arg(long)]
+        id: Option<VolumeId>,
         /// Do not ask
         #[arg(short, long)]
         yes: bool,
@@ -108,29 +131,35 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
             VolumeCommand::Import(arguments) => return volumes::import(&client, arguments).await,
             VolumeCommand::Release { owner, yes } => {
                 let owner = &full_owner(&client, owner).await?;
-                let volumes = client.volumes().await?.volumes;
-                let is_tied = |state| matches!(state, VolumeState::Used | VolumeState::Waiting);
-                let tied = volumes.iter().find(|volume| volume.owner == *owner && is_tied(volume.state));
-                if let Some(tied) = tied.filter(|_| !yes) {
-                    let question = format!("{owner} starts with no data, and its data stays on {}. Go on?", tied.node);
-                    agreed(&question)?;
+                if !yes {
+                    agreed(&format!("{owner} will start with no data. Go on?"))?;
                 }
                 client.release_volumes(owner).await?;
                 output::line(&format!("{owner} may start anywhere, with empty volumes"))?;
             }
-            VolumeCommand::Use { owner, node, namespace } => {
-                let owner = &full_owner(&client, owner).await?;
-                client.use_volumes(&choice(&client, owner, node, namespace.as_ref()).await?).await?;
-                output::line(&format!("{owner} will start on {node}, with what it left there"))?;
+            VolumeCommand::Use { owner, node, id, allow_outdated } => {
+                let owner = full_owner(&client, owner).await?;
+                let choice = VolumeChoice { owner, node: node.clone(), id: *id, allow_outdated: *allow_outdated };
+                client.use_volumes(&choice).await?;
+                output::line(&format!("{} continues with its volumes on {node}", choice.owner))?;
             }
-            VolumeCommand::Remove { owner, node, namespace, yes } => {
-                let owner = &full_owner(&client, owner).await?;
-                let choice = choice(&client, owner, node, namespace.as_ref()).await?;
+            VolumeCommand::Detach { service, key } => {
+                let detach = VolumeDetach { service: full_name(&client, service).await?, key: key.clone() };
+                client.call(DetachVolume, [], &detach).await?;
+                output::line(&format!("the next release of {} may drop the volume {key:?}", detach.service))?;
+            }
+            VolumeCommand::Resume { yes } => resume(&client, *yes).await?,
+            VolumeCommand::Remove { owner, node, id, yes } => {
+                let removal = VolumeRemoval { owner: full_owner(&client, owner).await?, node: node.clone(), id: *id };
+                let what = match id {
+                    Some(id) => format!("{id} on {node}"),
+                    None => format!("the orphaned volumes of {} on {node}", removal.owner),
+                };
                 if !yes {
-                    agreed(&format!("All data of {owner} on {node} will be lost. Go on?"))?;
+                    agreed(&format!("All data in {what} will be lost. Go on?"))?;
                 }
-                client.remove_volumes(&choice).await?;
-                output::line(&format!("the volumes of {owner} on {node} are removed"))?;
+                client.remove_volumes(&removal).await?;
+                output::line(&format!("removed {what}"))?;
             }
         }
         Ok(0)
@@ -142,26 +171,16 @@ pub(super) async fn full_owner(client: &Client, owner: &VolumeOwner) -> Result<V
     Ok(VolumeOwner { service: full_name(client, &owner.service).await?, index: owner.index })
 }
 
-/// Returns the volumes that are meant. If no namespace is given, there must be only one that has some.
-async fn choice(
-    client: &Client,
-    owner: &VolumeOwner,
-    node: &Name,
-    namespace: Option<&Name>,
-) -> Result<VolumeChoice, CommandError> {
-    let mut namespace = namespace.cloned();
-    if namespace.is_none() {
-        let volumes = client.volumes().await?.volumes;
-        let is_left = |state| matches!(state, VolumeState::Left { .. } | VolumeState::Removing { .. });
-        let own = volumes.into_iter().filter(|one| one.owner == *owner && one.node == *node && is_left(one.state));
-        let mut own: Vec<Option<Name>> = own.map(|volume| volume.namespace).collect();
-        if own.len() > 1 {
-            return Err(CommandError::new(format!("several namespaces have volumes of {owner} on {node}"))
-                .hint("--namespace NAME says which; `icefield volume list` shows them"));
+async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
+    let status = client.status(None, connect::NO_WAIT).await?;
+    if let Some(recovery) = status.conditions.iter().find(|condition| condition.kind == ConditionKind::Recovering) {
+        output::line(&recovery.message)?;
+        if !yes {
+            agreed("Resume all the same?")?;
         }
-        namespace = own.pop().flatten();
     }
-    Ok(VolumeChoice { owner: owner.clone(), node: node.clone(), namespace })
+    client.call(ResumeVolumes, [], &()).await?;
+    output::line("the recovery is over: replicas with volumes follow the spec again")
 }
 
 /// Asks a person for confirmation; an error if the answer is no.

@@ -2,7 +2,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use console::Term;
-use icefield_api::{CopyProgress, ReplicaState, VolumeMovePreview, VolumeOwner, VolumeState};
+use icefield_api::{CopyProgress, ReplicaState, VolumeMovePreview, VolumeOwner};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{Millis, Name};
 
@@ -54,10 +54,9 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
     output::print_to_stderr(&format!("Ctrl-C does not stop the move; `icefield volume cancel {owner}` does\n"));
     watch(client, owner).await?;
     let volumes = client.volumes().await?.volumes;
-    let is_there = |state| matches!(state, VolumeState::Used | VolumeState::Waiting);
-    let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && is_there(volume.state)) else {
+    let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) else {
         return Err(
-            CommandError::new(format!("{owner} is no longer tied to its volumes")).hint("`icefield events` says why")
+            CommandError::new(format!("{owner} no longer has these volumes")).hint("`icefield events` says why")
         );
     };
     if now.node != *node {

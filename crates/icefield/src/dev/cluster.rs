@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use icefield_client::Client;
+use icefield_fs::write_private;
 use icefield_pki::LocalToken;
 use icefield_spec::Name;
 use rustix::process::Signal;
@@ -18,7 +19,6 @@ use super::slots::Slots;
 use super::stop::kill_replicas;
 use crate::building::{BuildArguments, NixArguments};
 use crate::command_error::CommandError;
-use crate::own_files::write_own;
 
 /// The processes of a dev cluster.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl DevCluster {
         let slots = Slots::load(&layout)?;
         let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot make the cluster's token", error);
         let token = LocalToken::generate().map_err(|error| fail(&error))?;
-        write_own(&layout.token(), format!("{}\n", token.reveal()).as_bytes()).map_err(|error| fail(&error))?;
+        write_private(&layout.token(), format!("{}\n", token.reveal()).as_bytes()).map_err(|error| fail(&error))?;
         Ok(Self {
             layout,
             slots,

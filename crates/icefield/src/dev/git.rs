@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
+use icefield_fs::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
@@ -12,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::commands::git::check_programs;
 use crate::environment::variable;
 use crate::home::home;
-use crate::own_files::{own_folder, write_own};
+use crate::own_files::own_folder;
 use crate::source::ROOT_FILE;
 use crate::ssh_keys::read_ssh_keys;
 
@@ -64,7 +65,7 @@ impl DevGit {
         let file = Layout::prepare(&home()?.join("push"))?.root().join(ROOT_FILE);
         // A running cluster watches it.
         if fs::read_to_string(&file).ok().as_deref() != Some(FLEET) {
-            write_own(&file, FLEET.as_bytes())?;
+            write_private(&file, FLEET.as_bytes())?;
         }
         Ok(file)
     }
@@ -79,7 +80,7 @@ impl DevGit {
         // With one host key for all dev clusters of a user, ssh does not take the next one for an attacker.
         let secret = own_folder(&home()?.join("push"))?.join("host-secret");
         if !secret.exists() {
-            write_own(&secret, icefield_push::random_hex()?.as_bytes())?;
+            write_private(&secret, icefield_push::random_hex()?.as_bytes())?;
         }
         let mut arguments = vec!["--host-secret".into(), secret.into(), "--data".into(), layout.server("s1").into()];
         arguments.extend(["--work".into(), layout.root().join("git").into()]);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_client::Client;
+use icefield_fs::write_private;
 use icefield_pki::LocalToken;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::git::RunningGit;
 use crate::command_error::CommandError;
-use crate::own_files::{own_folder, read_own, write_own};
+use crate::own_files::{own_folder, read_own};
 
 /// The name of the file with the list of running processes.
 const RUNNING: &str = "dev.json";
@@ -253,5 +254,5 @@ pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Comm
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot write {}", path.display()), error);
     let mut text = serde_json::to_string_pretty(value).map_err(|error| fail(&error))?;
     text.push('\n');
-    write_own(path, text.as_bytes()).map_err(|error| fail(&error))
+    write_private(path, text.as_bytes()).map_err(|error| fail(&error))
 }

@@ -4,12 +4,14 @@
 //! them, in a file for each section of the list. Nothing is changed.
 
 mod cluster;
+mod exposure;
 mod files;
 mod finding;
 mod program;
 mod programs;
 
 pub(crate) use cluster::{ClusterFacts, check as check_cluster};
+pub(crate) use exposure::Exposure;
 pub(crate) use files::check as check_files;
 pub(crate) use finding::{Finding, Outcome};
 pub(crate) use program::Program;

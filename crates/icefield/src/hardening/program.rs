@@ -1,4 +1,5 @@
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +14,7 @@ pub(crate) struct Program {
     pub(crate) pid: i32,
     /// Its subcommand.
     pub(crate) role: Role,
-    /// Its command line, without the program's own name.
+    /// Its command line, without the program's own name, and with the options that its environment sets.
     pub(crate) arguments: Vec<String>,
     /// True if it has any of root's capabilities, apart from listening on ports below 1024.
     pub(crate) privileged: bool,
@@ -82,12 +83,18 @@ impl Program {
     fn of(process: &Process) -> ProcResult<Option<Self>> {
         let mut words = process.cmdline()?.into_iter();
         let is_icefield = words.next().is_some_and(|name| name.rsplit('/').next() == Some("icefield"));
-        let arguments: Vec<String> = words.collect();
+        let mut arguments: Vec<String> = words.collect();
         let role = arguments.iter().find_map(|word| Role::of(word)).filter(|_| is_icefield);
         let Some(role) = role else { return Ok(None) };
         // This option marks the programs of `icefield dev`, which only serve the developer's own machine.
         if arguments.iter().any(|word| word == "--die-with-parent") {
             return Ok(None);
+        }
+        // On installed machines, these come from a drop-in of the unit.
+        let environment = process.environ().unwrap_or_default();
+        for (variable, option) in [("ICEFIELD_ALLOW_USER", "--allow-user"), ("ICEFIELD_AUDIT_TO", "--audit-to")] {
+            let Some(values) = environment.get(OsStr::new(variable)) else { continue };
+            arguments.extend(values.to_string_lossy().split(',').map(|value| format!("{option}={value}")));
         }
         let status = process.status()?;
         let core = process.limits()?.max_core_file_size.soft_limit;

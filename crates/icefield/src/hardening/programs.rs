@@ -77,7 +77,7 @@ fn listeners(programs: &[Program]) -> Finding {
         .flat_map(|program| program.listens.iter().filter(is_everywhere).map(move |address| line(program, address)));
     Finding::new(
         "2.4",
-        "Programs listen on the cluster's network alone, not on every interface",
+        "Servers and agents listen on one address, not on every interface",
         Outcome::Warn,
         details.collect(),
         "name the address in --listen",

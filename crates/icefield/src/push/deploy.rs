@@ -73,9 +73,9 @@ impl Pipeline<'_> {
         let declaration = Some(Declaration { name: name.clone(), commit, variables, withdraws: false });
         let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
         let plan = self.plan(&request)?;
-        let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "leave");
+        let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
-        let danger = [(ends, "stops all of production"), (leaves_data, "leaves data of production behind")];
+        let danger = [(ends, "stops all of production"), (leaves_data, "orphans volumes of production")];
         let danger = danger.into_iter().find(|(is_so, _)| *is_so && name.branch.is_none() && !options.confirm);
         match (danger, options.dry_run) {
             (Some((_, danger)), false) => {

@@ -178,7 +178,7 @@ impl Pipeline<'_> {
             let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Progressing);
             let crashed = service.replicas.iter().find(|replica| {
                 let is_new = is_rolling && replica.revision == Some(service.revision);
-                is_new && replica.state == ReplicaState::Failed
+                is_new && matches!(replica.state, ReplicaState::Failed | ReplicaState::CrashLoop)
             });
             let is_failed = has_failed && matches!(service_progress(service, 0), Some(Err(_)));
             let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);

@@ -1,14 +1,14 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{ClockState, NodeState, NodeStatus, Trouble, TroubleKind};
+use icefield_api::{ClockState, Condition, ConditionKind, NodeState, NodeStatus};
 use icefield_spec::{Name, Nanos, Spec};
 use icefield_tsn::{Schedule, ScheduledFlow};
 
-use super::{Table, count, troubles};
+use super::{Table, conditions, count};
 use crate::paint::style;
 
 /// Returns a line for the clock of each node.
-pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Trouble]) -> String {
+pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
     let mut table = Table::new(["NODE", "CLOCK", "SOURCE", "OFFSET", "ERROR", "GRADE", "NOTE"]);
     for node in nodes {
         let is_heard = node.applied.is_some() && node.state != NodeState::Lost;
@@ -19,9 +19,8 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Trouble]) -> String {
             state @ ClockState::Conflict => style(state.to_string()).red(),
             state => style(state.to_string()).yellow(),
         };
-        let mut own = troubles::of(all, &format!("node/{}", node.name));
-        own.retain(|kind| matches!(kind, TroubleKind::RunawayClock { .. }));
-        let mut notes = troubles::notes(&own);
+        let skew = conditions::find(all, ConditionKind::ClockSkew, "node", node.name.as_str());
+        let mut notes: Vec<String> = skew.map(|skew| skew.message.clone()).into_iter().collect();
         notes.extend(clock.and_then(|clock| clock.receiver.as_ref()).map(ToString::to_string));
         notes.extend(clock.filter(|clock| clock.leap).map(|_| "a leap second comes at midnight (UTC)".to_owned()));
         let bound = clock.and_then(|clock| clock.bound);

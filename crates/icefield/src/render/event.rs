@@ -13,7 +13,7 @@ pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
         EventKind::Placement | EventKind::Scale => style(&event.subject).blue(),
         EventKind::Replica => style(&event.subject).yellow(),
         EventKind::Node | EventKind::Leader | EventKind::Trust | EventKind::Secret => style(&event.subject).magenta(),
-        EventKind::Objective | EventKind::Mesh => style(&event.subject).red(),
+        EventKind::Objective | EventKind::Alert | EventKind::Mesh => style(&event.subject).red(),
         EventKind::Note => style(&event.subject).bold(),
     };
     // In a cluster without certificates, everybody is `local`.

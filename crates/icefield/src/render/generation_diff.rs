@@ -35,7 +35,7 @@ pub(crate) fn generation_diff(old: &PastGeneration, new: &PastGeneration, plans:
             ReplicaChange::Removed => format!("- {replica}  at revision {}", revision(old)),
             ReplicaChange::Revised => format!("~ {replica}  revision {} → {}", revision(old), revision(new)),
             ReplicaChange::Rewired => format!("~ {replica}  other ports"),
-            ReplicaChange::Remounted => format!("~ {replica}  volumes of another namespace"),
+            ReplicaChange::Remounted => format!("~ {replica}  other volumes"),
             ReplicaChange::Restarted => format!("~ {replica}  restarted"),
         });
     }

@@ -60,7 +60,7 @@ pub(crate) fn job_runs<'a>(runs: impl Iterator<Item = &'a JobRun>) -> String {
 
 fn state(job: &JobStatus) -> String {
     match (&job.run, &job.last) {
-        (Some(run), _) => style(if run.open().is_some() { "running" } else { "waiting" }).yellow().to_string(),
+        (Some(run), _) => style(run.open().map_or("waiting", open_state)).yellow().to_string(),
         (None, Some(last)) => last.outcome.map(outcome).unwrap_or_default(),
         (None, None) => String::new(),
     }
@@ -75,8 +75,12 @@ fn outcome(outcome: RunOutcome) -> String {
     .to_string()
 }
 
+const fn open_state(attempt: &JobAttempt) -> &'static str {
+    if attempt.node.is_some() { "running" } else { "pending" }
+}
+
 fn attempt_state(attempt: &JobAttempt) -> String {
-    let state = attempt.outcome.map_or_else(|| "running".to_owned(), |outcome| outcome.to_string());
+    let state = attempt.outcome.map_or_else(|| open_state(attempt).to_owned(), |outcome| outcome.to_string());
     format!("{} {state}", attempt.index)
 }
 

@@ -5,6 +5,7 @@ mod autoscale;
 mod bases;
 mod clocks;
 mod commands;
+mod conditions;
 mod count;
 mod docs;
 mod drain;
@@ -32,7 +33,6 @@ mod status;
 mod stubs;
 mod table;
 mod top;
-mod troubles;
 mod trust;
 mod volumes;
 

@@ -1,7 +1,7 @@
-use icefield_api::{LogSinkTrouble, NodeState, NodeStatus, SystemState, Trouble, TroubleKind};
+use icefield_api::{Condition, ConditionKind, LogSinkTrouble, NodeState, NodeStatus, SystemState};
 
 use crate::paint::style;
-use crate::render::{Table, amount, count, troubles};
+use crate::render::{Table, amount, conditions, count};
 
 /// Returns the messages of a node's agent.
 fn messages(node: &NodeStatus) -> impl Iterator<Item = &str> {
@@ -13,13 +13,12 @@ fn is_about_limits(message: &str) -> bool {
     message.contains("limits are not enforced")
 }
 
-/// Returns the limits that no node enforces, as agents call them; `None` if there are none. This is usual for `icefield dev`
-/// without root.
+/// Returns the message of one node about its limits if no node enforces them. This is usual for `icefield dev` without root.
 fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
     let mut common = None;
     for node in nodes {
         match messages(node).find(|message| is_about_limits(message)) {
-            Some(message) => common = message.split(':').next(),
+            Some(message) => common = Some(message),
             // Such a node may not have said anything yet.
             None if matches!(node.state, NodeState::Joining | NodeState::Lost) => {}
             None => return None,
@@ -43,10 +42,10 @@ fn log_sink(trouble: &LogSinkTrouble) -> Vec<String> {
     notes
 }
 
-/// Returns a summary of a node: its troubles, its own messages, the progress of its NixOS system, and its drift. Messages about
+/// Returns a summary of a node: its conditions, its own messages, the progress of its NixOS system, and its drift. Messages about
 /// limits are left out if they are `shown_elsewhere`, for all nodes together.
-fn note(node: &NodeStatus, own: &[&TroubleKind], shown_elsewhere: bool) -> String {
-    let mut parts = troubles::notes(own);
+fn note(node: &NodeStatus, all: &[Condition], shown_elsewhere: bool) -> String {
+    let mut parts = conditions::notes(all, "node", node.name.as_str());
     parts.extend(messages(node).filter(|message| !shown_elsewhere || !is_about_limits(message)).map(str::to_owned));
     parts.extend(node.risk.map(|risk| risk.to_string()));
     parts.extend(node.log_sinks.iter().flat_map(log_sink));
@@ -63,16 +62,16 @@ fn note(node: &NodeStatus, own: &[&TroubleKind], shown_elsewhere: bool) -> Strin
 }
 
 /// Returns a line for each node, and one if none of them enforces limits.
-pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Trouble]) -> String {
+pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
     if nodes.is_empty() {
         return String::new();
     }
     let without_limits = without_limits(nodes);
     let mut table = Table::new(["NODE", "STATE", "REPLICAS", "CPU", "MEMORY", "ADDRESS", "LABELS", "NOTE"]);
     for node in nodes {
-        let own = troubles::of(all, &format!("node/{}", node.name));
+        let full = conditions::find(all, ConditionKind::DiskPressure, "node", node.name.as_str());
         let state = match node.state {
-            NodeState::Ready if troubles::is_full(&own) => style("disk full").red().to_string(),
+            NodeState::Ready if full.is_some() => style("disk full").red().to_string(),
             NodeState::Ready => style(node.state).green().to_string(),
             NodeState::Lost => style(node.state).red().to_string(),
             _ => style(node.state).yellow().to_string(),
@@ -88,10 +87,10 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Trouble]) -> String {
             format!("{} of {}", amount(node.memory_used), amount(node.memory)),
             node.address.clone().unwrap_or_default(),
             labels.join(" "),
-            note(node, &own, without_limits.is_some()),
+            note(node, all, without_limits.is_some()),
         ]);
     }
-    let limits = without_limits.map(|limits| format!("{} {limits} here: see docs/install.md\n", style("!").yellow()));
+    let limits = without_limits.map(|limits| format!("{} {limits}; see docs/install.md\n", style("!").yellow()));
     table.render() + &limits.unwrap_or_default()
 }
 
@@ -117,8 +116,8 @@ mod tests {
         let same =
             shown(&[node("a", "ready", Some(limits)), node("b", "ready", Some(&both)), node("c", "joining", None)]);
         assert_eq!(same.matches("not enforced").count(), 1, "{same}");
-        assert!(same.ends_with("! memory and CPU limits are not enforced here: see docs/install.md\n"), "{same}");
-        assert!(same.contains("its store is full\n") && !same.contains("cgroup"), "{same}");
+        assert!(same.ends_with(&format!("! {limits}; see docs/install.md\n")), "{same}");
+        assert!(same.contains("its store is full\n"), "{same}");
         // If only some nodes have no limits, each says why.
         let some = shown(&[node("a", "ready", Some(limits)), node("b", "ready", None)]);
         assert!(some.contains("cannot make /sys/fs/cgroup/x") && !some.contains("install.md"), "{some}");

@@ -95,7 +95,7 @@ fn sign(action: &str) -> String {
     match action {
         "create" | "place" => style("+").green().to_string(),
         "delete" | "remove" => style("-").red().to_string(),
-        "leave" => style("!").yellow().to_string(),
+        "orphan" => style("!").yellow().to_string(),
         _ => style("~").yellow().to_string(),
     }
 }

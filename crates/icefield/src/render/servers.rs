@@ -1,8 +1,8 @@
-use icefield_api::{ServerEntry, Servers, TroubleKind};
+use icefield_api::{ConditionKind, ServerEntry, Servers};
 
 use crate::paint::style;
 use crate::render::event::time;
-use crate::render::{Table, troubles};
+use crate::render::{Table, conditions};
 
 /// Returns a line for each server.
 pub(crate) fn servers(answer: &Servers) -> String {
@@ -13,22 +13,23 @@ pub(crate) fn servers(answer: &Servers) -> String {
             (false, true) => "voter".into(),
             (false, false) => style("learner").yellow().to_string(),
         };
-        let own = troubles::of(&answer.troubles, &format!("server/{}", server.name));
+        let full = conditions::find(&answer.conditions, ConditionKind::DiskPressure, "server", &server.name);
         let state = match server.answers {
-            true if troubles::is_full(&own) => style("disk full".to_owned()).red(),
+            true if full.is_some() => style("disk full".to_owned()).red(),
             true => style("answers".to_owned()).green(),
             false => style(silent(answer, server)).red(),
         };
-        let note = troubles::notes(&own).join("; ");
+        let note = conditions::notes(&answer.conditions, "server", &server.name).join("; ");
         table.row([server.name.clone(), role, state.to_string(), server.api.clone(), note]);
     }
     table.render()
 }
 
 fn silent(answer: &Servers, server: &ServerEntry) -> String {
-    let mut silent = answer.troubles.iter().filter(|trouble| trouble.kind == TroubleKind::Silent);
-    match silent.find(|trouble| trouble.machine.name().as_str() == server.name) {
-        Some(trouble) => format!("silent since {}", time(trouble.since, "%Y-%m-%d %H:%M:%S")),
+    match conditions::find(&answer.conditions, ConditionKind::ServerLost, "server", &server.name)
+        .and_then(|lost| lost.since)
+    {
+        Some(since) => format!("silent since {}", time(since, "%Y-%m-%d %H:%M:%S")),
         None => "silent".into(),
     }
 }

@@ -1,10 +1,10 @@
-use icefield_api::{NodeState, NodeStatus, ReplicaState, ServiceStatus, Status};
+use icefield_api::{ConditionKind, NodeState, NodeStatus, ReplicaState, ServiceStatus, Status};
 
 use crate::paint::{Painted, style};
+use crate::render::conditions::{conditions, find};
 use crate::render::event::time;
 use crate::render::namespace::own_namespace;
 use crate::render::rollout_state::rollout_state;
-use crate::render::troubles::{is_full, of, troubles};
 use crate::render::{Table, bases, jobs, nodes, scaled, sizes};
 
 /// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are left out first.
@@ -13,7 +13,7 @@ pub(crate) fn status(status: &Status, rows: usize) -> String {
     let services = services(&status.services);
     let jobs = jobs(&status.jobs);
     let bases = bases(&status.bases);
-    let nodes = nodes(&status.nodes, &status.troubles);
+    let nodes = nodes(&status.nodes, &status.conditions);
     let replicas = replicas(&status.services);
     let blocks = |parts: &[&str]| {
         let parts: Vec<&str> = parts.iter().copied().filter(|part| !part.is_empty()).collect();
@@ -36,10 +36,11 @@ pub(crate) fn status(status: &Status, rows: usize) -> String {
 /// Returns a service with its replicas and their nodes. `status` must hold nothing else.
 pub(crate) fn service(status: &Status) -> String {
     let parts = [
+        conditions(&status.conditions),
         services(&status.services),
         sizes(sized(status)),
         replicas(&status.services),
-        nodes(&status.nodes, &status.troubles),
+        nodes(&status.nodes, &status.conditions),
     ];
     parts.iter().filter(|part| !part.is_empty()).cloned().collect::<Vec<_>>().join("\n")
 }
@@ -49,7 +50,9 @@ fn sized(status: &Status) -> impl Iterator<Item = (&icefield_spec::ServiceName, 
 }
 
 fn head(status: &Status) -> String {
-    let has_space = |node: &&NodeStatus| !is_full(&of(&status.troubles, &format!("node/{}", node.name)));
+    let has_space = |node: &&NodeStatus| {
+        find(&status.conditions, ConditionKind::DiskPressure, "node", node.name.as_str()).is_none()
+    };
     let ready = status.nodes.iter().filter(|node| node.state == NodeState::Ready).filter(has_space).count();
     let cluster = status.cluster.as_ref().map_or("no spec applied yet".to_owned(), |name| format!("cluster {name}"));
     let leader = status.leader.as_deref().unwrap_or("none");
@@ -68,29 +71,12 @@ fn head(status: &Status) -> String {
             time(hold.until, "%H:%M:%S")
         )
     });
-    let lost: String = status.nodes.iter().filter(|node| node.state == NodeState::Lost).map(lost).collect();
     format!(
-        "{} · {ready}/{} nodes ready · leader {leader} of {servers} · {}\n{lost}{}{moving}{reserved}{held}",
+        "{} · {ready}/{} nodes ready · leader {leader} of {servers} · {}\n{}{moving}{reserved}{held}",
         style(cluster).bold(),
         status.nodes.len(),
         status.api,
-        troubles(&status.troubles),
-    )
-}
-
-/// Returns a line for a lost node, with what to do about it.
-fn lost(node: &NodeStatus) -> String {
-    let name = &node.name;
-    if let Some(until) = node.returns {
-        let until = time(until, "%H:%M:%S");
-        return format!(
-            "{} node {name} is back, but was lost too often: it gets replicas from {until}\n",
-            style("!").yellow()
-        );
-    }
-    format!(
-        "{} node {name} is lost: bring it back, or `icefield node remove {name}` if it is gone for good\n",
-        style("!").red()
+        conditions(&status.conditions),
     )
 }
 
@@ -164,7 +150,7 @@ pub(crate) fn replicas(services: &[ServiceStatus]) -> String {
 fn replica_state(state: ReplicaState) -> Painted {
     match state {
         ReplicaState::Healthy | ReplicaState::Completed => style(state).green(),
-        ReplicaState::Unhealthy | ReplicaState::Failed => style(state).red(),
+        ReplicaState::Unhealthy | ReplicaState::Failed | ReplicaState::CrashLoop => style(state).red(),
         _ => style(state).yellow(),
     }
 }

@@ -1,21 +1,21 @@
 use icefield_api::{CopyProgress, VolumeMoving, VolumeState, VolumeStatus};
-use icefield_spec::Timestamp;
 
 use super::{Table, amount, time};
-use crate::render::namespace::own_namespace;
 
-/// Returns a line for the volumes of each owner on nodes' own disks.
+/// Returns a line for each copy of a volume on nodes' own disks.
 pub(crate) fn volumes(volumes: &[VolumeStatus]) -> String {
     if volumes.is_empty() {
         return "no replica has volumes on a node's own disk\n".into();
     }
-    let mut table = Table::new(["VOLUMES OF", "NAMESPACE", "NODE", "STATE"]);
+    let mut table = Table::new(["OWNER", "VOLUME", "ID", "EPOCH", "NODE", "STATE"]);
     for volume in volumes {
         table.row([
             volume.owner.to_string(),
-            own_namespace(&volume.owner.service, volume.namespace.as_ref()),
+            volume.key.to_string(),
+            volume.id.to_string(),
+            volume.epoch.to_string(),
             volume.node.to_string(),
-            volume.moving.as_ref().map_or_else(|| state(&volume.state), moving),
+            volume.moving.as_ref().map_or_else(|| state(volume), moving),
         ]);
     }
     table.render()
@@ -30,12 +30,15 @@ fn moving(moving: &VolumeMoving) -> String {
     }
 }
 
-fn state(state: &VolumeState) -> String {
-    let date = |since: Timestamp| time(since, "%Y-%m-%d %H:%M");
-    match state {
+fn state(volume: &VolumeStatus) -> String {
+    let state = match volume.state {
         VolumeState::Used => "used".into(),
-        VolumeState::Waiting => "kept for its replica, which is not running".into(),
-        VolumeState::Left { since, reason } => format!("left behind on {}: {reason}", date(*since)),
-        VolumeState::Removing { since } => format!("being removed, left behind on {}", date(*since)),
+        VolumeState::Waiting => "attached, not in use".into(),
+        VolumeState::Orphaned { since, reason } => format!("orphaned on {}: {reason}", time(since, "%Y-%m-%d %H:%M")),
+        VolumeState::Removing => "being removed".into(),
+    };
+    match &volume.fault {
+        Some(fault) => format!("{state}; {fault}"),
+        None => state,
     }
 }

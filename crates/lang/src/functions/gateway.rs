@@ -82,7 +82,8 @@ pub(crate) static GATEWAY: Function = Function {
         let port = ports.get_key_value(Gateway::HTTP).map(|(name, _)| name.clone());
         // Nobody finds a gateway by discovery, so waiting for that would only make a restart longer.
         let (health, drain) = (port.map(|port| Health::new(Probe::Tcp { port })), Millis::new(0));
-        let unit = Unit { ports, health, drain, ..Unit::new(Run::Gateway {}, cpu, memory) };
+        let public = ports.keys().cloned().collect();
+        let unit = Unit { ports, public, health, drain, ..Unit::new(Run::Gateway {}, cpu, memory) };
         let service = Service {
             daemon: call.field_or("proxy", true, |arg| arg.choice(&[("icefield", true), ("envoy", false)])),
             namespace: steering::namespace(call),

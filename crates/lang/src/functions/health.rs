@@ -9,7 +9,8 @@ use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 
 const EVERY: ParameterDoc = optional("every", "\"2s\"", "\"2s\"", "The time between two checks.");
 const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The time limit of a check.");
-const THRESHOLD: ParameterDoc = optional("threshold", "3", "3", "How many consecutive failures make it unhealthy.");
+const THRESHOLD: ParameterDoc =
+    optional("threshold", "3", "3", "The number of consecutive failures after which the check has failed.");
 const GRACE: ParameterDoc =
     optional("grace", "\"30s\"", "\"30s\"", "The time limit from its start to its first successful check.");
 const TLS: ParameterDoc = optional(

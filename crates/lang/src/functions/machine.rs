@@ -9,12 +9,22 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
 use crate::declarations::Declared;
-use crate::docs::{FunctionDoc, ParameterDoc, optional, positional, required};
+use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 use crate::report::Report;
 use crate::{Diagnostic, Level};
 
-const CPU: ParameterDoc = required("cpu", "4", "The CPU that is available to replicas: cores, or \"500m\".");
-const MEMORY: ParameterDoc = required("memory", "\"8GiB\"", "The memory that is available to replicas.");
+const CPU: ParameterDoc = optional(
+    "cpu",
+    "4",
+    "…",
+    "The CPU that is available to replicas: cores, or \"500m\". By default all that the machine has.",
+);
+const MEMORY: ParameterDoc = optional(
+    "memory",
+    "\"8GiB\"",
+    "…",
+    "The memory that is available to replicas. By default the machine's, less a sixteenth and 256MiB.",
+);
 const POOL_CPU: ParameterDoc = optional(
     "cpu",
     "4",
@@ -76,13 +86,18 @@ pub(crate) static NODE: Function = Function {
         let name = call.field("name", |arg| arg.name());
         let address = call.field("address", address);
         let base = call.field("base", |arg| arg.name());
-        let node = Node { address, machine: Machine { base, ..machine(call, None) } };
+        let node = Node { address, machine: detected(Machine { base, ..machine(call, None) }, call) };
         let wsl = call.field("machine", |arg| {
             arg.component("wsl(); machines of a cloud are a pool", |component| match component {
                 Component::Wsl(wsl) => Some(wsl),
                 _ => None,
             })
         });
+        if wsl.is_some() {
+            // They become the limits of its virtual machine.
+            call.require("cpu");
+            call.require("memory");
+        }
         let mut declarations = call.session.declarations.borrow_mut();
         declarations.infrastructure.all.windows.extend(name.clone().zip(wsl));
         declarations.insert(call, name, Declared::Node(node));
@@ -244,6 +259,18 @@ fn machine(call: &mut Call<'_, '_>, size: Option<MachineSize>) -> Machine {
         system: call.field_or("system", system.to_owned(), |arg| arg.text()),
         ..Machine::new(cpu, memory)
     }
+}
+
+/// Leaves the CPU and memory that `call` does not declare to the node's agent. Until it reports them, a large machine is assumed, so
+/// that `check` and `plan` refuse nothing that may fit.
+fn detected(mut machine: Machine, call: &Call<'_, '_>) -> Machine {
+    if !call.has("cpu") {
+        machine = Machine { detect_cpu: true, cpu: Cpu::from_millis(256_000), ..machine };
+    }
+    if !call.has("memory") {
+        machine = Machine { detect_memory: true, memory: Bytes::new(1 << 40), ..machine };
+    }
+    machine
 }
 
 fn ports(arg: &Arg<'_, '_>) -> Option<PortRange> {

@@ -8,7 +8,7 @@ use crate::docs::{FunctionDoc, optional};
 pub(crate) static RESTART: Function = Function {
     doc: FunctionDoc {
         name: "restart",
-        summary: "The restarts of a replica that has ended or failed its health check, for restart = of a service. Without \
+        summary: "The restarts of a replica that has ended or failed its liveness check, for restart = of a service. Without \
                   arguments, for reload = of a file: restarts the replica when the file has changed, but not all replicas \
                   at once.",
         parameters: &[

@@ -36,6 +36,12 @@ pub(crate) static SERVICE: Function = Function {
             unit::RESOURCES,
             unit::VOLUMES,
             unit::PORTS,
+            optional(
+                "public",
+                "[\"http\"]",
+                "[]",
+                "The ports that anybody may connect to. On a node with a public address, the others are open to nodes only.",
+            ),
             unit::ENV,
             unit::FILES,
             unit::USES,
@@ -71,7 +77,14 @@ pub(crate) static SERVICE: Function = Function {
                 "health",
                 "http(\"/\", port = \"http\")",
                 "None",
-                "The health check: http(), grpc(), tcp() or command(). Without one, a running process is healthy.",
+                "The readiness check: http(), grpc(), tcp() or command(). A replica that fails it gets no traffic, and is not \
+                 restarted. Without one, a running process is healthy.",
+            ),
+            optional(
+                "liveness",
+                "tcp(\"http\")",
+                "None",
+                "The liveness check, of the same kinds. A replica that fails it is restarted.",
             ),
             optional(
                 "singleton",
@@ -84,7 +97,7 @@ pub(crate) static SERVICE: Function = Function {
                 "restart",
                 "\"never\"",
                 "\"always\"",
-                "The restarts of a replica that has ended or failed its health check: \"always\", \"never\", or restart() with \
+                "The restarts of a replica that has ended or failed its liveness check: \"always\", \"never\", or restart() with \
                  pauses and a number of attempts.",
             ),
             optional(
@@ -154,11 +167,12 @@ fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
 
 /// Reads the update strategy of a service. A deadline that is not declared follows from the times that `unit` needs.
 fn update_of(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
-    let (update, has_deadline) = call.field("update", update).unwrap_or_default();
+    let (update, has_deadline) =
+        call.field_or("update", (Update { prefer_surge: true, ..Update::default() }, false), update);
     if !has_deadline {
         return Update { deadline: update.deadline_for(unit), ..update };
     }
-    let grace = unit.health.as_ref().map_or(Health::default_grace(), |health| health.grace);
+    let grace = unit.startup_grace();
     // The default grace says nothing about the service.
     if grace > update.deadline && grace != Health::default_grace() {
         let message = format!(

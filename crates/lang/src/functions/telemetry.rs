@@ -42,6 +42,12 @@ pub(crate) static TELEMETRY: Function = Function {
                 "The receivers of alerts: webhook(), email(), or a command() in /etc/icefield/alerts on the servers.",
             ),
             optional(
+                "dead_mans_switch",
+                "webhook(\"https://hc-ping.com/UUID\")",
+                "None",
+                "The webhook that the leader posts to every 30 s, so that a service outside notices when the whole cluster is gone.",
+            ),
+            optional(
                 "login",
                 "openid(\"https://login.example.org\", client = \"icefield\")",
                 "None",
@@ -61,6 +67,12 @@ pub(crate) static TELEMETRY: Function = Function {
                 })
             }),
             alerts: call.field_or("alerts", Vec::new(), |arg| arg.items(receiver)),
+            dead_mans_switch: call.field("dead_mans_switch", |arg| {
+                arg.component("made by webhook()", |component| match component {
+                    Component::Alerts(AlertReceiver::Webhook { endpoint }) => Some(endpoint),
+                    _ => None,
+                })
+            }),
             login: call.field("login", |arg| {
                 arg.component("made by openid()", |component| match component {
                     Component::Login(provider) => Some(provider),

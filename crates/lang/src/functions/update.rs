@@ -9,17 +9,21 @@ use crate::report::Report;
 const MAX_UNAVAILABLE: ParameterDoc = optional(
     "max_unavailable",
     "1",
-    "1",
-    "The number of replicas that the update may take down at once. It can be 0 only with max_surge.",
+    "…",
+    "The number of replicas that the update may take down at once; by default one. It can be 0 only with max_surge.",
 );
 const MAX_SURGE: ParameterDoc = optional(
     "max_surge",
     "1",
-    "0",
-    "The number of extra replicas during the update, so that new ones serve before old ones are stopped.",
+    "…",
+    "The number of extra replicas during the update, so that new ones serve before old ones are stopped; by default none.",
 );
-const HEALTHY_FOR: ParameterDoc =
-    optional("healthy_for", "\"5s\"", "\"1s\"", "The time that a new replica must be healthy to count.");
+const HEALTHY_FOR: ParameterDoc = optional(
+    "healthy_for",
+    "\"5s\"",
+    "None",
+    "The time that a new replica must be healthy to count. By default ten seconds for the first one, and one for the others.",
+);
 const DEADLINE: ParameterDoc = optional(
     "deadline",
     "\"2m\"",
@@ -35,12 +39,15 @@ const CONFIRM: ParameterDoc =
 pub(crate) static ROLLING: Function = Function {
     doc: FunctionDoc {
         name: "rolling",
-        summary: "Updates a few replicas at a time; each must prove itself before the next.",
+        summary: "Updates a few replicas at a time; each must be healthy before the next. Without max_unavailable and max_surge, a \
+                  stateless service starts an extra replica first, if there is room.",
         parameters: &[MAX_UNAVAILABLE, MAX_SURGE, HEALTHY_FOR, DEADLINE, ROLLBACK],
         example: "update = rolling(max_unavailable = 0, max_surge = 1, healthy_for = \"5s\")",
     },
     call: |call| {
-        let update = rolling(call, Strategy::Rolling);
+        let is_given = |name| call.given(name).is_some_and(|value| !value.is_none());
+        let prefer_surge = !is_given("max_unavailable") && !is_given("max_surge");
+        let update = Update { prefer_surge, ..rolling(call, Strategy::Rolling) };
         outcome(call, update)
     },
 };
@@ -128,9 +135,16 @@ fn rolling(call: &mut Call<'_, '_>, kind: Strategy) -> Update {
 
 /// Reads the arguments that all strategies have.
 fn steps(call: &mut Call<'_, '_>, update: Update) -> Update {
+    let healthy_for = call.field("healthy_for", |arg| arg.millis());
+    let deadline = call.field_or("deadline", update.deadline, |arg| arg.millis());
     Update {
-        healthy_for: call.field_or("healthy_for", update.healthy_for, |arg| arg.millis()),
-        deadline: call.field_or("deadline", update.deadline, |arg| arg.millis()),
+        healthy_for: healthy_for.unwrap_or(update.healthy_for),
+        // Only a default, which must not contradict a time that the file names.
+        first_healthy_for: match healthy_for {
+            Some(_) => Millis::default(),
+            None => update.first_healthy_for.min(Millis::new(deadline.get() / 2)),
+        },
+        deadline,
         rollback: call.field_or("rollback", update.rollback, |arg| arg.flag()),
         ..update
     }

@@ -50,7 +50,7 @@ fn a_service_has_defaults() {
     let service = &spec.services["web"];
     assert_eq!(service.replicas, 1);
     assert_eq!((service.unit.cpu, service.unit.memory), (Cpu::from_millis(100), Bytes::new(64 << 20)));
-    assert_eq!(service.update, Update::default());
+    assert_eq!(service.update, Update { prefer_surge: true, ..Update::default() });
     assert_eq!(service.unit.health, None);
 }
 

@@ -1,5 +1,5 @@
 cluster("shop")
-node("a", cpu = 4)
+node(cpu = 4)
 pool("p", cpu = 4, memory = "1GiB")
 service("web", replicas = 2)
 service(run = exec(["true"]))

@@ -16,6 +16,9 @@ use crate::system::{Failing as _, now};
 /// The time that a server has to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The largest error of a clock that is left to NTP.
+const MAX_ERROR: Duration = Duration::from_secs(1_800);
+
 /// A comparison of this machine's clock with those of its cluster's servers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClockCheck {
@@ -28,14 +31,14 @@ pub struct ClockCheck {
 }
 
 impl ClockCheck {
-    /// Sets the clock to a server's time, if they differ by so much that certificates may be refused. Less is left to NTP.
+    /// Sets the clock to a server's time, if they differ by more than half an hour.
     ///
     /// # Errors
     /// No server tells the time, or the clock cannot be set.
     pub async fn correct(&self) -> io::Result<()> {
         let time = self.ask().await.ok_or_else(|| io::Error::other("no server tells the time"))?;
         let error = Duration::from_millis(time.millis().abs_diff(now().millis()));
-        if error > Authority::BACKDATE / 2 {
+        if error > MAX_ERROR {
             let tv_sec = i64::try_from(time.millis() / 1_000).map_err(io::Error::other)?;
             clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 0 }).failing_to("set the clock")?;
             tracing::warn!("the clock was wrong by {} hours; it has the servers' time now", error.as_secs() / 3_600);

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 use icefield_spec::Name;
 use serde_json::{Value, json};
 
@@ -48,11 +48,11 @@ impl KubeadmRun<'_> {
             None => (JOIN, vec![self.join_configuration()]),
         };
         let text: Vec<String> = documents.iter().map(Value::to_string).collect();
-        write_secret(&file, text.join("\n---\n").as_bytes())?;
+        write_private(&file, text.join("\n---\n").as_bytes())?;
         let outcome = run(Command::new("kubeadm").args(command).arg("--config").arg(&file));
         fs::remove_file(&file)?;
         outcome.map_err(|error| io::Error::other(format!("kubeadm {} has failed: {}", command[0], reason(&error))))?;
-        write_secret(&done, b"").map(|()| true)
+        write_private(&done, b"").map(|()| true)
     }
 
     fn endpoint(&self) -> &str {
@@ -88,8 +88,8 @@ impl KubeadmRun<'_> {
     /// Puts the authority in place, and returns the configuration.
     fn prepare_init(&self, plane: &ControlPlaneSeed) -> io::Result<Vec<Value>> {
         fs::create_dir_all(PKI).failing_to(format_args!("create {PKI}"))?;
-        write_secret(&Path::new(PKI).join("ca.key"), plane.key.as_bytes())?;
-        write_secret(&Path::new(PKI).join("ca.crt"), plane.certificate.as_bytes())?;
+        write_private(&Path::new(PKI).join("ca.key"), plane.key.as_bytes())?;
+        write_private(&Path::new(PKI).join("ca.crt"), plane.certificate.as_bytes())?;
         // Otherwise kubeadm asks the internet for the newest one.
         let version = run(Command::new("kubeadm").args(["version", "--output", "short"]))?;
         let port: Option<u16> = self.endpoint().rsplit(':').next().and_then(|port| port.parse().ok());

@@ -15,7 +15,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use icefield_client::{Applicant, IdentityError, IdentityFolder, JoinError, write_secret};
+use icefield_client::{Applicant, IdentityError, IdentityFolder, JoinError};
+use icefield_fs::write_private;
 use icefield_pki::{Identity, JoinToken};
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
@@ -164,7 +165,7 @@ impl Boot {
         }
         if is_new || record != before {
             let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
-            write_secret(&self.record_file(), &json).failing_to("record this boot")?;
+            write_private(&self.record_file(), &json).failing_to("record this boot")?;
         }
         let mut clock = None;
         if self.sets_up {
@@ -211,7 +212,7 @@ impl Boot {
         let (mark, hardware) = (folder.join("joining-on"), facts::hardware(&self.dmi).unwrap_or_default());
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
             IdentityFolder::new(folder).forget_request()?;
-            write_secret(&mark, hardware.as_bytes()).failing_to("begin to join")?;
+            write_private(&mark, hardware.as_bytes()).failing_to("begin to join")?;
         }
         let facts = Some(facts::measure(folder, seed)?);
         let applicant = Applicant { identity: seed.node.clone().map(Identity::Node), facts };

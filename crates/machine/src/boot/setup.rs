@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 use icefield_spec::Name;
 
 use crate::seed::{HostKey, Network, Seed};
@@ -49,8 +49,8 @@ pub(super) fn set_host_name(node: &Name) -> io::Result<()> {
 /// Writes the key. The SSH server reads it anew for each connection.
 fn write_host_key(key: &HostKey) -> io::Result<()> {
     fs::create_dir_all("/etc/ssh")?;
-    write_secret(Path::new("/etc/ssh/ssh_host_ed25519_key"), key.private.as_bytes())?;
-    fs::write("/etc/ssh/ssh_host_ed25519_key.pub", format!("{}\n", key.public))
+    write_private(Path::new("/etc/ssh/ssh_host_ed25519_key"), key.private.as_bytes())?;
+    icefield_fs::write_public(Path::new("/etc/ssh/ssh_host_ed25519_key.pub"), format!("{}\n", key.public).as_bytes())
 }
 
 fn authorize(keys: &[String]) -> io::Result<()> {
@@ -88,5 +88,5 @@ fn put(path: &str, text: &str) -> io::Result<bool> {
         return Ok(false);
     }
     Path::new(path).parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::write(path, text).map(|()| true)
+    icefield_fs::write_public(path.as_ref(), text.as_bytes()).map(|()| true)
 }

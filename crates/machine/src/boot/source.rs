@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use icefield_client::{Http, HttpOptions, read_body, write_secret};
+use icefield_client::{Http, HttpOptions, read_body};
+use icefield_fs::write_private;
 
 use super::{Boot, BootError};
 use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedFolder};
@@ -60,7 +61,7 @@ impl SeedSources {
     /// Keeps a copy of the seed that the machine has joined with, and then tells its server that it need not hand it out any more.
     /// That server may be gone, so a failure to reach it is only logged.
     pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
-        write_secret(&self.copy, seed.to_json().as_bytes()).failing_to("keep the seed")?;
+        write_private(&self.copy, seed.to_json().as_bytes()).failing_to("keep the seed")?;
         let Some((url, _)) = &self.url else { return Ok(()) };
         if let Err(error) = Http::new(HttpOptions::default(), None).client().delete(url).timeout(TIMEOUT).send().await {
             tracing::warn!("the seed's server was not told that this machine has joined: {}", error.without_url());

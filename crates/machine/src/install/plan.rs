@@ -23,6 +23,10 @@ pub struct Installation {
     pub git: bool,
     /// True if it runs an agent.
     pub agent: bool,
+    /// True if its node must join again, because the cluster no longer accepts its certificate.
+    pub rejoins: bool,
+    /// True if it has a server that is no member of the cluster, and must never start with its present data again.
+    pub retires_server: bool,
     /// The URLs of the cluster's servers, without spaces, `%` and `$`.
     pub servers: Vec<String>,
     /// The program.
@@ -32,6 +36,8 @@ pub struct Installation {
 /// One change of a machine. Each can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
+    /// Stops and disables the server and its git endpoint, and renames the server's data directory.
+    RetireServer,
     /// Copies the program.
     CopyProgram,
     /// Creates the server's user.
@@ -66,16 +72,20 @@ impl Installation {
             steps.push(Step::CopyProgram);
         }
         let keeps_program = steps.is_empty();
+        if self.retires_server {
+            steps.insert(0, Step::RetireServer);
+        }
+        let keeps_server = keeps_program && !self.retires_server;
         let server = Unit::of_server(path, &self.name, self.address);
-        if self.server && !(keeps_program && survey.server.is_some() && survey.runs(&server)) {
+        if self.server && !(keeps_server && survey.server.is_some() && survey.runs(&server)) {
             steps.extend([Step::CreateUser, Step::WriteUnit(server), Step::StartServer]);
         }
         let git = Unit::of_git(path, self.address);
-        if self.git && !(keeps_program && survey.runs(&git)) {
+        if self.git && !(keeps_server && survey.runs(&git)) {
             steps.extend([Step::WriteUnit(git), Step::StartGit]);
         }
         let agent = Unit::of_agent(path, &self.name, self.address, &self.servers);
-        if self.agent && !(keeps_program && survey.node.is_some() && survey.runs(&agent)) {
+        if self.agent && (self.rejoins || !(keeps_program && survey.node.is_some() && survey.runs(&agent))) {
             steps.extend([Step::WriteUnit(agent), Step::StartAgent]);
         }
         steps
@@ -87,6 +97,13 @@ impl Installation {
     /// The machine cannot be reached, or the step fails there.
     pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
         match step {
+            Step::RetireServer => shell.run(&format!(
+                "systemctl -q disable --now {} 2>/dev/null || true
+                systemctl -q disable --now {}
+                mv {SERVER_DATA} {SERVER_DATA}.$(date +%s)",
+                Unit::GIT,
+                Unit::SERVER
+            )),
             Step::CopyProgram => self.program.stage(shell).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
             Step::CreateUser => shell.run(&format!(
                 "id {SERVER_USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir {SERVER_DATA} --shell /bin/false {SERVER_USER}
@@ -102,12 +119,12 @@ impl Installation {
                         (format!("FIRST_START=--join {}\n{}", self.servers.join(","), variable(&token)), "identity.pem")
                     }
                 };
-                shell.feed(&start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}")), &settings)
+                shell.feed(&start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}"), false), &settings)
             }
-            Step::StartGit => shell.feed(&start(Unit::GIT, &format!("{SERVER_DATA}-git")), ""),
+            Step::StartGit => shell.feed(&start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
-                shell.feed(&start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem")), &settings)
+                shell.feed(&start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
             }
         }
         .map(drop)
@@ -118,10 +135,11 @@ fn variable(token: &JoinToken) -> String {
     format!("ICEFIELD_JOIN_TOKEN={}", token.reveal())
 }
 
-/// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists
-/// and the unit has run for a moment. A unit that ends before is stopped, and its log is the error.
-fn start(unit: &str, proof: &str) -> String {
+/// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists, or
+/// `is_replaced`, and the unit has run for a moment. If the unit exits before, its log is the error; without the file, it is disabled.
+fn start(unit: &str, proof: &str, is_replaced: bool) -> String {
     let file = first_start_file(unit);
+    let test = if is_replaced { format!("{proof} -nt {file}") } else { format!("-e {proof}") };
     format!(
         r#"trap 'rm -f {file}' EXIT
         (umask 077; cat > {file})
@@ -131,7 +149,7 @@ fn start(unit: &str, proof: &str) -> String {
         systemctl restart {unit}
         first=$(systemctl show -P MainPID {unit})
         while [ "$first" != 0 ] && [ $(($(date +%s) - since)) -lt {JOINING} ]; do
-          [ -e {proof} ] && found=1
+          [ {test} ] && found=1
           sleep 1
           [ "$(systemctl show -P MainPID {unit})" = "$first" ] || break
           [ -z "${{found:-}}" ] || exit 0
@@ -146,12 +164,15 @@ fn start(unit: &str, proof: &str) -> String {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::RetireServer => write!(f, "stop the old server, and rename {SERVER_DATA}"),
             Self::CopyProgram => write!(f, "copy the program to {PROGRAM}"),
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
             Self::StartServer => write!(f, "start {}, now and at every boot", Unit::SERVER),
             Self::StartGit => write!(f, "start {}, now and at every boot", Unit::GIT),
-            Self::StartAgent => write!(f, "start {}, now and at every boot", Unit::AGENT),
+            Self::StartAgent => {
+                write!(f, "start {}, now and at every boot; it adds itself to /etc/resolv.conf", Unit::AGENT)
+            }
         }
     }
 }

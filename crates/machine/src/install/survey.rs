@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use icefield_pki::{Bundle, Chain, TokenId};
+use icefield_spec::Timestamp;
 use ring::digest::{Context, SHA256, digest};
 
 use super::replace::TIMER;
@@ -71,8 +73,22 @@ pub struct Survey {
     pub units: Vec<&'static str>,
     /// The name of the server that has joined from this machine; empty if its unit does not tell.
     pub server: Option<String>,
+    /// True if that server has had a seat in its cluster. An interrupted installation may have left it with only a certificate.
+    pub server_has_state: bool,
+    /// True if that server has exited because it was removed from its cluster.
+    pub server_was_removed: bool,
+    /// The CAs that the server trusts.
+    pub server_bundle: Option<Bundle>,
     /// The name of the node that has joined from this machine; empty if its unit does not tell.
     pub node: Option<String>,
+    /// The time at which that node's certificate expires.
+    pub node_expiry: Option<Timestamp>,
+    /// The token with which that node has joined.
+    pub node_token: Option<TokenId>,
+    /// The CAs that the node trusts.
+    pub node_bundle: Option<Bundle>,
+    /// True if it has the program `nft`.
+    pub has_nft: bool,
     /// The hashes of the files of those units that run, and whose program has not been replaced since their start.
     pub(super) running: Vec<String>,
     /// True if an upgrade is neither confirmed nor undone yet.
@@ -97,7 +113,14 @@ impl Survey {
             [ -f {PACKAGED} ] && echo "packaged=$(sha256sum < {PACKAGED} | cut -c -64)"
             for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
             [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
+            [ -f {SERVER_DATA}/server.json ] && echo state=
             [ -f {AGENT_DATA}/identity.pem ] && echo "node=$(command_of {agent} | sed -n 's/.* --node \([a-z0-9-]*\) .*/\1/p')"
+            echo "certificate=$(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' {AGENT_DATA}/identity.pem 2>/dev/null | tr '\n' '|')"
+            [ "$(systemctl show -P ExecMainStatus {server} 2>/dev/null)" = 5 ] && echo removed=
+            echo "token=$(cat {AGENT_DATA}/joined-with 2>/dev/null)"
+            echo "node-bundle=$(cat {AGENT_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
+            echo "server-bundle=$(cat {SERVER_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
+            PATH=$PATH:/usr/sbin:/sbin command -v nft >/dev/null && echo nft=
             for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
@@ -108,6 +131,8 @@ impl Survey {
         ))?;
         let facts: BTreeMap<&str, &str> = output.lines().filter_map(|line| line.split_once('=')).collect();
         let text = |key: &str| facts.get(key).map(|value| (*value).to_owned());
+        let pem = |key: &str| facts.get(key).map(|lines| lines.replace('|', "\n"));
+        let bundle = |key: &str| Bundle::from_pem(&pem(key)?).ok();
         let addresses = facts.get("addresses").into_iter().flat_map(|line| line.split(' '));
         Ok(Self {
             host_name: text("host").unwrap_or_default().split('.').next().unwrap_or_default().to_lowercase(),
@@ -117,7 +142,14 @@ impl Survey {
             packaged: text("packaged"),
             units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),
             server: text("server"),
+            server_has_state: facts.contains_key("state"),
+            server_was_removed: facts.contains_key("removed"),
             node: text("node"),
+            node_token: facts.get("token").and_then(|id| id.parse().ok()),
+            node_expiry: pem("certificate").and_then(|pem| Some(Chain::from_pem(&pem).ok()?.expires())),
+            node_bundle: bundle("node-bundle"),
+            server_bundle: bundle("server-bundle"),
+            has_nft: facts.contains_key("nft"),
             running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
             is_upgrading: facts.contains_key("upgrading"),
         })

@@ -2,7 +2,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use icefield_spec::Name;
 
-use super::{AGENT_DATA, AGENT_PORT, GIT_PORT, PROGRAM, SERVER_DATA, SERVER_PORT};
+use super::{AGENT_DATA, GIT_PORT, PROGRAM, SERVER_DATA, SERVER_PORT};
 
 /// The user that the server runs as.
 pub(super) const SERVER_USER: &str = "icefield-server";
@@ -62,7 +62,7 @@ ProtectHome=yes
 ProtectSystem=full
 ";
 
-const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target";
+const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target time-sync.target";
 
 /// A unit of systemd for a server, a git endpoint or an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +81,12 @@ impl Unit {
     /// The name of the git endpoint's unit.
     pub const GIT: &str = "icefield-git";
 
+    /// Returns the address in the agent's unit on this machine; `None` if there is no such unit.
+    pub fn installed_agent_address() -> Option<IpAddr> {
+        let text = std::fs::read_to_string(Self { name: Self::AGENT, text: String::new() }.path()).ok()?;
+        text.split_whitespace().skip_while(|word| *word != "--address").nth(1)?.parse().ok()
+    }
+
     pub(super) fn of_git(program: &str, address: IpAddr) -> Self {
         let [server, ssh, https] = [SERVER_PORT, GIT_PORT, GIT_PORT + 1].map(|port| SocketAddr::new(address, port));
         let command =
@@ -96,10 +102,9 @@ impl Unit {
 
     /// Creates the unit of an agent. `servers` are URLs without spaces, `%` and `$`.
     pub(super) fn of_agent(program: &str, name: &Name, address: IpAddr, servers: &[String]) -> Self {
-        let (api, cache) = (SocketAddr::new(address, AGENT_PORT), SocketAddr::new(address, AGENT_PORT + 1));
+        let servers = servers.join(",");
         let command = format!(
-            "{program} agent --node {name} --address {address} --listen {api} --cache-listen {cache} --data {AGENT_DATA} --server {}",
-            servers.join(",")
+            "{program} agent --node {name} --address {address} --data {AGENT_DATA} --manage-host --server {servers}"
         );
         Self::new(Self::AGENT, ONLINE, &command, AGENT_SETTINGS)
     }

@@ -4,7 +4,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use data_encoding::{BASE64, HEXLOWER};
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 use icefield_infra::Endpoint;
 use icefield_spec::{Millis, Timestamp};
 use rcgen::{
@@ -96,7 +96,7 @@ impl KubernetesAuthority {
         let certificate = parameters.self_signed(&key).map_err(io::Error::other)?.pem();
         let authority = Self { folder: folder.into(), certificate, key: key.serialize_pem() };
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        write_secret(&folder.join("authority.json"), &serde_json::to_vec(&authority)?)?;
+        write_private(&folder.join("authority.json"), &serde_json::to_vec(&authority)?)?;
         Ok(authority)
     }
 
@@ -133,7 +133,7 @@ impl KubernetesAuthority {
             "contexts": [{"name": "admin", "context": {"cluster": "kubernetes", "user": "admin"}}],
         });
         let path = self.folder.join(Self::KUBECONFIG);
-        write_secret(&path, format!("{config:#}\n").as_bytes()).map(|()| path)
+        write_private(&path, format!("{config:#}\n").as_bytes()).map(|()| path)
     }
 
     /// Returns a token that is valid for at least twelve more hours. A new one is registered by `running`. Without that, the seed of
@@ -161,7 +161,7 @@ impl KubernetesAuthority {
                 "stringData": data});
             kubectl.create(&object).failing_to("register a bootstrap token")?;
         }
-        write_secret(&path, &serde_json::to_vec(&token)?).map(|()| token)
+        write_private(&path, &serde_json::to_vec(&token)?).map(|()| token)
     }
 }
 

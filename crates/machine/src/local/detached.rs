@@ -1,4 +1,4 @@
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ impl Detached {
         let child = child.failing_to(format_args!("start {}", command.get_program().display()))?;
         let identity = ProcessIdentity::of_living(Pid::from_child(&child).as_raw_nonzero().get());
         let identity = identity.ok_or_else(|| io::Error::other(self.last_words()))?;
-        fs::write(self.files.with_added_extension("process"), serde_json::to_vec(&identity)?)
+        icefield_fs::write_public(&self.files.with_added_extension("process"), &serde_json::to_vec(&identity)?)
     }
 
     /// Kills it, and waits until it has ended.

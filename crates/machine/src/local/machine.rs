@@ -91,7 +91,7 @@ impl LocalMachine {
             io::Error::other(format!("a disk of {} cannot be made; it must be larger than the image", settings.disk))
         };
         run(command.current_dir(&folder)).map_err(too_small)?;
-        icefield_client::write_secret(&folder.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;
+        icefield_fs::write_private(&folder.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;
         Ok(Self { name, settings, folder })
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::process::Command;
 
 use data_encoding::BASE64;
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 
 use super::{LocalMachine, SeedForm};
 use crate::seed::{CREDENTIAL, SeedFolder};
@@ -53,7 +53,7 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, ur
         "-device",
         &format!("virtio-net-pci,netdev=cluster,romfile=,mac={}", settings.bridge.mac(settings.slot)),
     ]);
-    let hand_over = |content: &[u8]| write_secret(&machine.folder.join(HANDED_OVER), content);
+    let hand_over = |content: &[u8]| write_private(&machine.folder.join(HANDED_OVER), content);
     match settings.form {
         SeedForm::Volume => {
             hand_over(&fs::read(seeds.path().join(name.as_str()).join(SeedFolder::VOLUME))?)?;

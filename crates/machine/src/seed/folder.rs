@@ -107,7 +107,7 @@ impl SeedFolder {
         let hosts = self.path.join("known_hosts");
         if let Ok(text) = fs::read_to_string(&hosts) {
             let others = text.split_inclusive('\n').filter(|line| line.split([',', ' ']).next() != Some(name));
-            fs::write(&hosts, others.collect::<String>())?;
+            icefield_fs::write_public(&hosts, others.collect::<String>().as_bytes())?;
         }
         if self.has(name) { fs::remove_dir_all(self.path.join(name)) } else { Ok(()) }
     }
@@ -140,7 +140,7 @@ impl SeedFolder {
     }
 
     pub(super) fn spend(&self, name: &str) -> io::Result<()> {
-        fs::write(self.path.join(name).join(Self::SPENT), "")
+        icefield_fs::write_public(&self.path.join(name).join(Self::SPENT), b"")
     }
 }
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 use icefield_infra::State;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -99,7 +99,7 @@ impl Terraform {
         fs::write(folder.join(State::FILE), configuration)?;
         let values = folder.join("shared.auto.tfvars.json");
         match shared {
-            Some(shared) => write_secret(&values, shared.to_string().as_bytes())?,
+            Some(shared) => write_private(&values, shared.to_string().as_bytes())?,
             None => drop(fs::remove_file(values)),
         }
         let needs = serde_json::from_str::<Value>(configuration).map_err(io::Error::other)?["terraform"].take();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use icefield_api::{RolloutState, ServiceStatus, Status};
+use icefield_api::{Condition, RolloutState, ServiceStatus, Status};
 
 use super::{Exposition, word};
 
@@ -67,7 +67,8 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
     for (node, bound) in status.nodes.iter().filter_map(|node| Some((node, node.clock.as_ref()?.bound?))) {
         family.add(&[("node", node.name.as_str())], bound.error.duration().as_secs_f64())?;
     }
-    let troubles = status.troubles.len() as f64;
-    out.gauge("icefield_troubles", "The silent servers, full disks, old certificates and runaway clocks.")?
-        .add(&[], troubles)
+    let mut family = out.gauge("icefield_condition", "1 for each condition that the cluster has now.")?;
+    status.conditions.iter().try_for_each(|Condition { kind, subject, severity, .. }| {
+        family.add(&[("kind", &kind.to_string()), ("subject", subject), ("severity", &severity.to_string())], 1.0)
+    })
 }

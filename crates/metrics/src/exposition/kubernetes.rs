@@ -34,7 +34,7 @@ impl Pod<'_> {
             ReplicaState::Running | ReplicaState::Healthy | ReplicaState::Unhealthy | ReplicaState::Stopping => {
                 "Running"
             }
-            ReplicaState::Failed => "Failed",
+            ReplicaState::Failed | ReplicaState::CrashLoop => "Failed",
             ReplicaState::Completed => "Succeeded",
             ReplicaState::Unknown => "Unknown",
         }
@@ -152,7 +152,7 @@ fn pod_states(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
     let only = |mut family: Family<'_>, more: &[(&str, &str)], test: fn(&Pod<'_>) -> bool| {
         pods.iter().filter(|pod| test(pod)).try_for_each(|pod| pod.add(&mut family, more, 1))
     };
-    let has_failed = |pod: &Pod<'_>| pod.replica.state == ReplicaState::Failed;
+    let has_failed = |pod: &Pod<'_>| pod.phase() == "Failed";
     let unplaced = out.gauge("kube_pod_status_scheduled", "A replica that is on no node.")?;
     only(unplaced, &[("condition", "false")], |pod| pod.replica.node.is_none())?;
     only(out.gauge("kube_pod_container_status_ready", "A healthy replica.")?, &[], |pod| {

@@ -151,10 +151,11 @@ fn a_certificate_counts_in_its_time_alone() {
     let at = |now| {
         shake_at(now, client_config(&cluster.bundle, None, ExpectedPeer::Server), server_config(&cluster.bundle, &s1))
     };
-    let (hour, end) = (Millis::new(3_600_000), s1.expires());
+    let day = Millis::from(DAY);
+    let end = s1.expires();
     assert_eq!(end, NOW + (30 * DAY).into());
-    assert_eq!(at(NOW - hour), Ok(None));
-    assert_refused(at(NOW - hour - Millis::new(1000)), "client", "NotValidYet");
+    assert_eq!(at(NOW - day), Ok(None));
+    assert_refused(at(NOW - day - Millis::new(1000)), "client", "NotValidYet");
     assert_eq!(at(end), Ok(None));
     assert_refused(at(end + Millis::new(1000)), "client", "Expired");
 }

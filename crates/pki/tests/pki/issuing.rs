@@ -136,7 +136,7 @@ fn no_certificate_outlives_its_authority() {
     assert_eq!(issue(30 * DAY, end - Millis::new(1000)).unwrap().expires(), end);
     assert_eq!(issue(Duration::MAX, NOW).unwrap().expires(), end);
     assert_eq!(issue(DAY, end), Err(PkiError::AuthorityExpired));
-    assert_eq!(issue(DAY, NOW - Millis::new(3_601_000)), Err(PkiError::AuthorityExpired));
+    assert_eq!(issue(DAY, NOW - Millis::new(25 * 3_601_000)), Err(PkiError::AuthorityExpired));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn blocked_by_others(state: &State, departures: &Departures) -> Vec<ReplicaKey> 
     let mut unplaced: BTreeSet<ReplicaKey> = unplaced.copied().collect();
     unplaced.retain(|key| {
         let group = state.world.group_of(*key);
-        group.is_some_and(|group| group.is_blocked_by_others(state, key.index))
+        group.is_some_and(|group| !group.demand.optional && group.is_blocked_by_others(state, key.index))
     });
     unplaced.into_iter().collect()
 }

@@ -63,7 +63,7 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut 
             continue;
         }
         retries.push((Arc::clone(&group), left.clone()));
-        if !state.has_lower_than(group.demand.priority) {
+        if group.demand.optional || !state.has_lower_than(group.demand.priority) {
             continue;
         }
         let victims = match group.demand.rules.gang {

@@ -107,6 +107,7 @@ pub(crate) fn demand(replicas: u32) -> Demand {
         ties: BTreeMap::new(),
         survives_loss: false,
         beside: false,
+        optional: false,
         had_reservation: false,
     }
 }

@@ -174,10 +174,14 @@ impl Exchange {
             Ok(()) => self.follow(&rule, request).await,
             Err(refusal) => Err(refusal),
         };
+        let is_unreachable = matches!(answer, Err(Refusal::Unreachable));
         let mut response = match (answer, &rule.route.fallback) {
             (Err(Refusal::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
             (answer, _) => answer.unwrap_or_else(Refusal::into_response),
         };
+        // A fallback page may have any status, and its client is not served all the same.
+        let status = if is_unreachable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
+        rule.counters.iter().for_each(|counter| counter.count(status));
         headers::change(response.headers_mut(), &rule.response_headers);
         Ok(if rule.route.compress { compress::compress(response, accepts_gzip) } else { response })
     }

@@ -15,7 +15,7 @@ mod tunnel;
 
 pub(crate) use inbound::{InboundCall, serve_inbound};
 pub(crate) use outbound::{dialled_address, serve_outbound};
-pub(crate) use report::{Denials, follow_table};
+pub(crate) use report::{Denials, follow_table, write as write_report};
 pub(crate) use table::{Identities, Identity, MeshTable};
 pub(crate) use traffic::report_traffic;
 pub(crate) use tunnel::{NotConnected, open_tunnel};

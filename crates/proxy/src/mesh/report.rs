@@ -1,10 +1,11 @@
 //! The proxy's answer to its configuration: the sockets that it opens for it, and the file that tells the agent.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
+use icefield_fs::Durability;
 use icefield_spec::{DeniedCall, MeshReport, ServiceName};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -94,11 +95,8 @@ async fn keep_reporting(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
 }
 
 /// Replaces a file for the agent.
-pub(super) fn write(file: &str, report: &impl serde::Serialize) -> io::Result<()> {
-    // For a moment, two workers run.
-    let draft = format!("{file}.{}", std::process::id());
-    fs::write(&draft, serde_json::to_vec(report)?)?;
-    fs::rename(draft, file)
+pub(crate) fn write(file: &str, report: &impl serde::Serialize) -> io::Result<()> {
+    icefield_fs::replace(file.as_ref(), &serde_json::to_vec(report)?, 0o644, Durability::ThisBoot)
 }
 
 #[cfg(test)]

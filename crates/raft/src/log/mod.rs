@@ -8,9 +8,7 @@
 //! `store` is the log as Raft uses it, with the newest entries in memory (`recent`). Only `writer` writes to the files.
 
 mod contents;
-mod early_replication;
 mod error;
-mod flushed;
 mod frame;
 mod mark;
 mod open;
@@ -29,7 +27,6 @@ use super::disk::{Disk, DiskLock};
 use super::types::{Entry, LogId, Vote};
 use contents::{Contents, EntryLocation};
 pub(super) use error::LogError;
-pub(super) use flushed::Flushed;
 pub(super) use store::LogStore;
 use tail::Tail;
 

@@ -1,22 +1,20 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, LogState, OptionalSend, RaftLogReader};
-use tokio::sync::watch;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 
-use super::early_replication::EarlyReplication;
-use super::flushed::Flushed;
 use super::recent::RecentEntries;
 use super::writer::LogWriter;
 use super::{Change, LogError, LogFiles};
 use crate::blocking::blocking;
 use crate::disk::Disk;
 use crate::folder_error::FolderError;
-use crate::types::{Entry, LogId, Membership, StorageError, StorageIOError, TypeConfig, Vote};
+use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The log as Raft uses it: all entries are on the disk, and the newest ones also in memory.
 #[derive(Debug, Clone)]
@@ -28,7 +26,6 @@ pub(crate) struct LogStore {
 struct SharedLog {
     writer: LogWriter,
     recent: Mutex<RecentEntries>,
-    early: Mutex<EarlyReplication>,
     disk: Arc<LogFiles>,
 }
 
@@ -47,30 +44,13 @@ impl LogStore {
         let (_, last) = log.last_ids().map_err(|error| io(io::Error::other(error)))?;
         let last = last.map_or(0, |id| id.index);
         let writer = LogWriter::start(Arc::clone(&log), last, disk.latency()).map_err(io)?;
-        let (recent, early) = Default::default();
-        Ok(Self { shared: Arc::new(SharedLog { writer, recent, early, disk: log }) })
+        Ok(Self { shared: Arc::new(SharedLog { writer, recent: Mutex::default(), disk: log }) })
     }
 
     /// Returns true if nothing was ever written to the log.
-    pub(crate) async fn is_fresh(&self) -> Result<bool, StorageError> {
+    pub(crate) async fn is_fresh(&self) -> io::Result<bool> {
         let (_, last) = self.on_disk(LogFiles::last_ids).await?;
         Ok(last.is_none() && self.shared.disk.vote().is_none())
-    }
-
-    /// Gives up the lead that this server had when it stopped. `me` is Raft's number for the server.
-    ///
-    /// Raft itself would let the server continue to lead in the same term. But entries that are committed may be
-    /// missing here, or not be known to be committed, because the other servers may have had them on their disks before
-    /// this one. The server would answer reads without these entries, and give their log indices to other entries.
-    pub(crate) async fn step_down(&self, me: u64) -> Result<(), StorageError> {
-        match self.shared.disk.vote() {
-            Some(vote) if vote.committed && vote.leader_id.node_id == me => {
-                // The server only remembers that it voted for itself in that term, which does not hinder the election
-                // of another leader.
-                self.change(Change::Vote(Vote::new(vote.leader_id.term, me))).await
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Waits until nobody else uses the log, and closes its files.
@@ -80,23 +60,9 @@ impl LogStore {
         drop(alone(disk).await);
     }
 
-    /// Returns the value that tells up to which entry the log is on the disk.
-    pub(crate) fn flushed(&self) -> Arc<Flushed> {
+    /// Returns the index of the newest entry on the disk, which the writer keeps up to date.
+    pub(crate) fn flushed(&self) -> Arc<AtomicU64> {
         self.shared.writer.flushed()
-    }
-
-    /// Returns a receiver for the reason why the log has failed after Raft was told that its entries are written.
-    pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
-        self.shared.writer.failure()
-    }
-
-    /// Records that, according to Raft, this server leads by `vote` in a group with this membership.
-    pub(crate) fn leads(&self, vote: Vote, membership: &Membership) {
-        self.early().leads(vote, membership);
-    }
-
-    fn early(&self) -> MutexGuard<'_, EarlyReplication> {
-        self.shared.early.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentEntries> {
@@ -104,7 +70,7 @@ impl LogStore {
     }
 
     /// Returns the first entries of `range`, up to `bytes` in total but at least one.
-    async fn read(&self, range: Range<u64>, bytes: usize) -> Result<Vec<Entry>, StorageError> {
+    async fn read(&self, range: Range<u64>, bytes: usize) -> io::Result<Vec<Entry>> {
         let (recent, first) = self.recent().read(&range);
         let mut entries = Vec::new();
         let mut left = bytes;
@@ -130,16 +96,9 @@ impl LogStore {
     async fn on_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce(&LogFiles) -> Result<T, LogError> + Send + 'static,
-    ) -> Result<T, StorageError> {
+    ) -> io::Result<T> {
         let disk = Arc::clone(&self.shared.disk);
-        let result = blocking(move || read(&disk)).await;
-        let result = result.map_err(|error| AnyError::new(&error));
-        let result = result.and_then(|result| result.map_err(|error| AnyError::new(&error)));
-        result.map_err(|error| StorageIOError::read_logs(error).into())
-    }
-
-    async fn change(&self, change: Change) -> Result<(), StorageError> {
-        self.shared.writer.write(change).await.map_err(|error| StorageIOError::write_logs(&error).into())
+        blocking(move || read(&disk)).await?.map_err(io::Error::other)
     }
 }
 
@@ -147,7 +106,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start.saturating_add(1),
@@ -161,15 +120,19 @@ impl RaftLogReader<TypeConfig> for LogStore {
         if start >= end { Ok(Vec::new()) } else { self.read(start..end, usize::MAX).await }
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start..end, Self::MAX_MESSAGE).await
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.shared.disk.vote())
     }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let (last_purged_log_id, last_log_id) = self.on_disk(LogFiles::last_ids).await?;
         Ok(LogState { last_purged_log_id, last_log_id })
     }
@@ -178,62 +141,46 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        self.early().voted(vote);
-        let written = self.shared.writer.write(Change::Vote(*vote)).await;
-        written.map_err(|error| StorageIOError::write_vote(&error).into())
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.shared.writer.write(Change::Vote(*vote)).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.shared.disk.vote())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.shared.writer.committed(committed);
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.shared.disk.committed())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
-        let may_send_early = self.early().may_send_early(&entries);
-        let mut encoded = Vec::with_capacity(entries.len());
-        {
-            let mut recent = self.recent();
-            for entry in entries {
-                let bytes = super::encode(&entry)
-                    .map_err(|error| StorageIOError::write_log_entry(entry.log_id, AnyError::new(&error)))?;
-                let index = entry.log_id.index;
-                let size = bytes.len();
-                recent.push(entry, size);
-                encoded.push((index, bytes));
-            }
-            recent.shrink(self.shared.writer.flushed().get());
+        let mut encoded = Vec::new();
+        let mut recent = self.recent();
+        for entry in entries {
+            let bytes = super::encode(&entry).map_err(io::Error::other)?;
+            let index = entry.log_id.index;
+            recent.push(entry, bytes.len());
+            encoded.push((index, bytes));
         }
-        if may_send_early {
-            self.shared.writer.append_early(encoded, callback);
-        } else {
-            self.shared.writer.append(encoded, callback);
-        }
+        recent.shrink(self.flushed().load(Ordering::Acquire));
+        self.shared.writer.append(encoded, callback);
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.recent().truncate(log_id.index);
-        self.early().truncated(log_id.index);
-        self.change(Change::Truncate(log_id.index)).await
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let from = last.map_or(0, |last| last.index + 1);
+        self.recent().truncate(from);
+        self.shared.writer.write(Change::Truncate(from)).await
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.recent().purge(log_id.index);
-        self.change(Change::Purge(log_id)).await
+        self.shared.writer.write(Change::Purge(log_id)).await
     }
 }
 

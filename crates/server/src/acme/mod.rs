@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{EventKind, NodeState, ReplicaState, SecretValue};
+use icefield_api::{Condition, ConditionKind, EventKind, NodeState, ReplicaState, SecretValue, Severity};
+use icefield_cluster::observe::FindingSource;
 use icefield_cluster::state::SecretId;
 use icefield_raft::Leader;
 use icefield_spec::{Acme, AcmeChallenge, Gateway, IssuedCertificates, Name, ServiceName};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use self::order::HostOrder;
 use crate::http::{App, Failure, set_own_secret};
-use crate::monitoring::{OutsideError, add_event, secret};
+use crate::monitoring::{OutsideError, add_event, secret, set_findings};
 
 /// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an
 /// hour that Let's Encrypt allows.
@@ -54,6 +55,7 @@ impl From<Failure> for AcmeError {
 struct Backoff {
     /// The settings that have failed. Others are tried at once.
     acme: Acme,
+    error: String,
     pause: Duration,
     until: Instant,
 }
@@ -85,12 +87,20 @@ async fn lead(app: &Arc<App>) {
     loop {
         sleep(Duration::from_secs(2)).await;
         let Some(spec) = app.group.state().await.spec.clone() else { continue };
-        failures.retain(|name, _| spec.services.contains_key(name));
         for (name, gateway) in spec.gateways() {
             let Some((acme, secret)) = gateway.acme(name) else { continue };
             Round { app, name, acme, secret, failures: failures.entry(name.clone()).or_default() }.run(gateway).await;
         }
+        failures.retain(|name, _| spec.gateways().any(|(own, gateway)| own == name && gateway.acme(name).is_some()));
+        set_findings(app, FindingSource::Acme, failures.iter().filter_map(condition).collect()).await;
     }
+}
+
+/// Returns the condition of a gateway whose last order for a host name has failed.
+fn condition((gateway, failures): (&ServiceName, &BTreeMap<String, Backoff>)) -> Option<Condition> {
+    let (host, Backoff { error, .. }) = failures.first_key_value()?;
+    let message = format!("the gateway {gateway} gets no certificate for {host}: {error}");
+    Some(Condition::new(ConditionKind::CertificateInvalid, Severity::Ticket, format!("service/{gateway}"), message))
 }
 
 impl Round<'_> {
@@ -187,7 +197,10 @@ impl Round<'_> {
 
     async fn fail(&mut self, host: &str, error: &AcmeError) {
         let pause = self.failures.get(host).map_or(FIRST_PAUSE, |failure| (failure.pause * 4).min(LONGEST_PAUSE));
-        self.failures.insert(host.into(), Backoff { acme: self.acme.clone(), pause, until: Instant::now() + pause });
+        self.failures.insert(
+            host.into(),
+            Backoff { acme: self.acme.clone(), error: error.to_string(), pause, until: Instant::now() + pause },
+        );
         self.tell(format!("no certificate for {host}; the next attempt is in {} min: {error}", pause.as_secs() / 60))
             .await;
     }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{JobHistory, JobRunAnswer, JobRunRequest, Jobs, RunCause, SCHEMA};
+use icefield_api::{ErrorCode, JobHistory, JobRunAnswer, JobRunRequest, Jobs, RunCause, SCHEMA};
 use icefield_cluster::state::JobStep;
 use icefield_cluster::{Command, view};
 
@@ -12,12 +12,13 @@ use super::failure::Failure;
 use super::names::named;
 use super::reading::{Answer, Read};
 use super::sender::Sender;
-use super::write::JsonWrite;
+use super::write::{JsonWrite, Write};
 
 /// Returns the jobs, with the outcomes of their last runs.
 pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Jobs>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let jobs = view::job_statuses(&read.state);
+    let jobs = app.leading.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
+    let jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
     Ok(read.answer(Jobs { schema: SCHEMA, jobs, stale: read.stale }))
 }
 
@@ -53,4 +54,23 @@ pub(crate) async fn run(
     app.prepare_change(&write, prepare).await?;
     let run = app.group.state().await.jobs.get(&job).map(|record| record.runs).ok_or_else(absent)?;
     Ok(Json(JobRunAnswer { schema: SCHEMA, run }))
+}
+
+/// Stops the run of a job that is under way.
+pub(crate) async fn cancel(
+    State(app): State<Arc<App>>,
+    Path(job): Path<String>,
+    write: Write,
+) -> Result<Json<JobRunAnswer>, Failure> {
+    let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
+    let state = app.state().await?;
+    let job = named(&state, &job, &namespaces)?;
+    let record = state.jobs.get(&job).ok_or_else(|| Failure::not_found(format!("there is no job {job}")))?;
+    let prepare = async |_| {
+        let idle = || Failure::new(ErrorCode::Conflict, format!("no run of {job} is under way"));
+        let run = record.run.as_ref().ok_or_else(idle)?.number;
+        Ok(Command::Job { at: app.clock.now(), job: job.clone(), step: JobStep::Cancel { run } })
+    };
+    app.prepare_change(&write, prepare).await?;
+    Ok(Json(JobRunAnswer { schema: SCHEMA, run: record.runs }))
 }

@@ -113,8 +113,8 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
         (service.name.clone(), Some(live))
     };
     let (nodes, services) = (status.nodes.iter().map(node).collect(), status.services.iter().map(service).collect());
-    let troubles = status.troubles.into_iter().take(100).collect();
-    LiveUpdate { cluster: status.cluster, servers: status.servers, troubles, last_event, nodes, services }
+    let conditions = status.conditions.into_iter().take(100).collect();
+    LiveUpdate { cluster: status.cluster, servers: status.servers, conditions, last_event, nodes, services }
 }
 
 fn changed<K: Ord + Clone, V: PartialEq + Clone>(
@@ -136,7 +136,7 @@ fn event(before: Option<&LiveUpdate>, after: &LiveUpdate) -> String {
         services: changed(&before.services, &after.services),
         cluster: after.cluster.clone(),
         servers: after.servers.clone(),
-        troubles: after.troubles.clone(),
+        conditions: after.conditions.clone(),
         last_event: after.last_event,
     });
     format!("data: {}\n\n", serde_json::to_string(update.as_ref().unwrap_or(after)).unwrap_or_default())

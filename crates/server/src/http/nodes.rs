@@ -4,7 +4,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
-use icefield_api::{DrainReport, ErrorCode, NodeAction, NodeHistory, NodeStatus, PastGeneration};
+use icefield_api::{
+    DrainReport, ErrorCode, NodeAction, NodeAddresses, NodeHistory, NodeStatus, PastGeneration, SCHEMA,
+};
 use icefield_cluster::observe::Observations;
 use icefield_cluster::{Command, view};
 use icefield_plan::{Generation, GenerationNumber};
@@ -38,6 +40,13 @@ pub(crate) async fn node(
     let status = app.leading.look(|seen| view::node_status(&state, seen, &node)).await?;
     // Nothing is left of a node that was removed before its agent was first heard from.
     Ok(Json(status.unwrap_or_else(|| view::unseen_node(&node))))
+}
+
+/// Lists the addresses of all nodes.
+pub(crate) async fn addresses(State(app): State<Arc<App>>) -> Result<Json<NodeAddresses>, Failure> {
+    let state = app.state().await?;
+    let addresses = state.nodes.values().filter(|node| !node.removed).map(|node| node.address.clone()).collect();
+    Ok(Json(NodeAddresses { schema: SCHEMA, addresses }))
 }
 
 /// Previews a drain of a node, or reports the rest of one that is in progress.

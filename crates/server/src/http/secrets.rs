@@ -12,7 +12,8 @@ use icefield_cluster::State as Agreed;
 use icefield_cluster::access::{Caller, NewSecretRead};
 use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, view};
-use icefield_spec::{DeclarationName, Name, ResolvedSpec, SecretVersion, Spec};
+use icefield_pki::SiteCertificate;
+use icefield_spec::{DeclarationName, GatewayTls, Name, ResolvedSpec, SecretVersion, Spec, Timestamp};
 use icefield_vault::{ClusterKey, PublicKey, VaultError};
 use serde::Deserialize;
 
@@ -56,6 +57,9 @@ pub(crate) async fn set(
     }
     if first.is_none() && value.text().is_none() {
         check_users(&state, &id)?;
+    }
+    if first.is_none() {
+        check_certificate(&state, &id, &value, app.clock.now())?;
     }
     let before = state.secrets.newest(&id).filter(|_| first.is_none());
     let same = before.and_then(|(number, version)| {
@@ -106,6 +110,20 @@ fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), 
     }
     let message = format!("the namespace of {id} has {MOST} secrets already; remove some (`icefield secret rm NAME`)");
     Err(Failure::new(ErrorCode::Conflict, message))
+}
+
+/// Refuses a value that clients would not accept if a gateway serves the secret as its certificate.
+fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Timestamp) -> Result<(), Failure> {
+    let mut services = state.spec.iter().flat_map(|spec| &spec.services);
+    let user = services.find(|(_, service)| match service.gateway.as_ref().and_then(|gateway| gateway.tls.as_ref()) {
+        Some(GatewayTls::Secrets { secrets }) => service.namespace == id.namespace && secrets.contains(&id.name),
+        _ => false,
+    });
+    let Some((gateway, _)) = user else { return Ok(()) };
+    let checked = SiteCertificate::from_pem(value.text().unwrap_or_default()).and_then(|site| site.check(now));
+    checked.map_err(|error| {
+        Failure::invalid(format!("the gateway {gateway} cannot use this value of {id} as its certificate: {error}"))
+    })
 }
 
 /// Refuses a value that is no text if a service or job gets the secret as an environment variable.

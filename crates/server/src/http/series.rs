@@ -1,6 +1,6 @@
 //! The operations of the history: samples come in, series and indicators go out, and servers exchange blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use icefield_metrics::history::{DAY, Points, is_count};
 use icefield_metrics::indicators::ServiceHistory;
 use icefield_metrics::queries::charts;
 use icefield_metrics::recorder::Subject;
-use icefield_spec::{Millis, Name, ReplicaIndex, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
 use serde::Deserialize;
 
 use super::app::{App, name};
@@ -49,7 +49,7 @@ pub(crate) async fn sample(
 }
 
 /// Records the sample of a node on the leader, and returns the order for the next one.
-pub(crate) async fn take_sample(app: &App, node: &Name, sample: NodeSample) -> SampleOrder {
+pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleOrder {
     let state = app.group.state().await;
     let Some(spec) = state.spec.as_ref().filter(|_| state.nodes.contains_key(node)) else {
         return SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() };
@@ -58,7 +58,17 @@ pub(crate) async fn take_sample(app: &App, node: &Name, sample: NodeSample) -> S
     placed.sort();
     let has_path = sample.path.is_some();
     if let Some(hardware) = sample.hardware {
+        app.monitoring.compare_clock(node, hardware.clock, app.clock.now());
         app.monitoring.hardware().add(node, hardware, app.clock.now());
+    }
+    let gateway = |service: &ServiceName| Some((service.clone(), spec.services.get(service)?.gateway.as_deref()?));
+    let gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
+    // A node may lie, so it counts only for what its gateways route to.
+    let backends: BTreeSet<&ServiceName> = gateways.values().flat_map(|gateway| gateway.services()).collect();
+    for (service, routed) in std::mem::take(&mut sample.routed) {
+        if backends.contains(&service) {
+            app.monitoring.recorder().add_routed(service, routed);
+        }
     }
     app.monitoring.recorder().add(node, &placed, sample);
     let scrape = placed
@@ -69,7 +79,13 @@ pub(crate) async fn take_sample(app: &App, node: &Name, sample: NodeSample) -> S
     let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
     let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
     let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
-    SampleOrder { next: Millis::new(next - time), scrape: scrape.collect(), peer, traffic: state.measures_traffic() }
+    SampleOrder {
+        next: Millis::new(next - time),
+        scrape: scrape.collect(),
+        gateways: gateways.into_keys().collect(),
+        peer,
+        traffic: state.measures_traffic(),
+    }
 }
 
 /// Returns the address of another node's agent. `random` chooses it among the next 64.

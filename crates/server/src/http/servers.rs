@@ -44,10 +44,11 @@ pub(crate) async fn join(
     let api = server_url(&api, app.keyring.is_some())?;
     app.state().await?;
     let instead = replaces.as_ref().map_or_else(String::new, |replaced| format!(" instead of {replaced}"));
-    record_event(&app, &sender, &name, format!("is taken in{instead}")).await?;
-    let replaced = replaces.clone();
-    let number = app.group.add(fresh_number(), Member { name, api, replaces }).await?;
-    if let Some(replaced) = replaced {
+    let member = Member { name, api, replaces: replaces.clone() };
+    app.group.check_addition(&member)?;
+    record_event(&app, &sender, &member.name, format!("is taken in{instead}")).await?;
+    let number = app.group.add(fresh_number(), member).await?;
+    if let Some(replaced) = replaces {
         revoke_certificates(&app, &sender, &replaced).await?;
     }
     Ok(Json(JoinAnswer { schema: SCHEMA, number, group: app.group.group_name().to_owned() }))
@@ -76,6 +77,7 @@ pub(crate) async fn relocate(
     check_own(&sender, &server)?;
     let api = server_url(&api, app.keyring.is_some())?;
     app.state().await?;
+    app.group.check_member(&server)?;
     record_event(&app, &sender, &server, format!("is reached at {api} now")).await?;
     app.group.relocate(&server, &api).await?;
     Ok(Json(servers(&app).await))
@@ -102,10 +104,15 @@ pub(crate) async fn remove(
     let ServerRemoval { force } = query(&uri)?;
     let state = app.state().await?;
     let has_begun = app.previous_outcome(&write, &state).is_some();
+    match app.group.check_removal(&server, force).await {
+        // Only its certificates are left to revoke.
+        Err(MembershipError::Unknown { .. }) if has_begun || is_enrolled(&app, &server).await => {}
+        checked => drop(checked?),
+    }
     let notes = vec![(EventKind::Trust, format!("server {server}"), "is removed".to_owned())];
     app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
     match app.group.remove(&server, force).await {
-        Err(MembershipError::Unknown { .. }) if has_begun || is_enrolled(&app, &server).await => {}
+        Err(MembershipError::Unknown { .. }) => {}
         removed => removed?,
     }
     revoke_certificates(&app, &sender, &server).await?;
@@ -159,7 +166,9 @@ async fn servers(app: &App) -> Servers {
         api: seat.member.api,
     };
     let troubles = app.troubled_servers().await;
-    Servers { schema: SCHEMA, servers: seats.into_iter().map(entry).collect(), troubles }
+    let conditions =
+        troubles.iter().map(|trouble| icefield_cluster::view::machine_condition(trouble, app.clock.now())).collect();
+    Servers { schema: SCHEMA, servers: seats.into_iter().map(entry).collect(), conditions }
 }
 
 /// Returns a number that no server has had. It is large and random, but small enough that every JSON parser reads it

@@ -68,7 +68,7 @@ pub(crate) async fn plan(
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
     let spec = whole_spec(&app, &state, &request, Some(&sender.author))?;
     check_priorities(&state, &spec)?;
-    check_data(&state, &spec)?;
+    check_data(&state, &spec, &request)?;
     let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
     let own = spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == request.part());
     let sizes =
@@ -112,7 +112,7 @@ pub(crate) async fn apply(
                 if state.spec.as_deref() != Some(&*spec) {
                     check_priorities(&state, &spec)?;
                     check_overreach(&state, &spec, &namespaces)?;
-                    check_data(&state, &spec)?;
+                    check_data(&state, &spec, &request)?;
                     check_plan(&state, expect.as_ref(), &plan, app.clock.now())?;
                 }
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
@@ -166,9 +166,10 @@ fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), 
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
 }
 
-/// Refuses names of data that a service cannot have.
-fn check_data(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
-    state.check_named_volumes(spec).map_err(|problem| Failure::new(ErrorCode::Conflict, problem.to_string()))
+/// Refuses a spec under which a replica would start without its data.
+fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), Failure> {
+    let is_rollback = request.declaration.as_ref().is_some_and(|declaration| declaration.withdraws);
+    state.check_volumes(spec, is_rollback).map_err(|error| Failure::new(ErrorCode::Conflict, error.to_string()))
 }
 
 /// Returns the spec that must still be current when the command is applied, if the checks above depend on it.

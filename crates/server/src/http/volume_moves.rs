@@ -7,16 +7,16 @@ use icefield_api::{
     ErrorCode, SCHEMA, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, VolumeSize, Volumes,
 };
 use icefield_cluster::observe::Observations;
-use icefield_cluster::state::{MoveEnd, VolumeStep};
+use icefield_cluster::state::{MoveAbort, VolumeStep};
+use icefield_cluster::view;
 use icefield_cluster::view::MovableVolumes;
-use icefield_cluster::{Command, view};
-use icefield_placement::ReplicaId;
-use icefield_spec::{Name, ReplicaIndex};
+use icefield_spec::{Bytes, Name};
 
 use super::agents::AgentClient;
 use super::app::App;
 use super::body::JsonBody;
 use super::failure::Failure;
+use super::volumes::change;
 use super::write::JsonWrite;
 
 /// Checks that volumes can move to another node, and returns their size and the space there.
@@ -34,13 +34,11 @@ pub(crate) async fn begin(
     JsonWrite(write, body): JsonWrite<VolumeMoveRequest>,
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeMoveRequest { owner, node } = body.parse().await?;
-    let is_moving = app.state().await?.moves.contains_key(&replica(&owner));
+    let is_moving = app.state().await?.move_of(&owner).is_some();
     if !is_moving {
         check(&app, &owner, &node).await?;
     }
-    let step = VolumeStep::Move { owner, node };
-    app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
-    Ok(Json(view::volumes(&*app.group.state().await, None)))
+    change(&app, &write, VolumeStep::Move { owner, node }).await
 }
 
 /// Cancels a move.
@@ -50,19 +48,10 @@ pub(crate) async fn cancel(
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeRelease { owner } = body.parse().await?;
     let state = app.state().await?;
-    let replica = replica(&owner);
-    let Some(one) = state.moves.get(&replica) else {
+    let Some((replica, running)) = owner.replica().zip(state.move_of(&owner)) else {
         return Err(Failure::not_found(format!("no volumes of {owner} are moving")));
     };
-    let folder = one.folder.clone();
-    let reason = MoveEnd::Cancelled;
-    let step = VolumeStep::Abandon { replica, folder, reason, copied: false };
-    app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
-    Ok(Json(view::volumes(&*app.group.state().await, None)))
-}
-
-fn replica(owner: &VolumeOwner) -> ReplicaId {
-    ReplicaId::new(owner.service.clone(), owner.index.unwrap_or(ReplicaIndex::new(0)))
+    change(&app, &write, VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled }).await
 }
 
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.
@@ -76,10 +65,16 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     let to = node.clone();
     let look =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
-    let MovableVolumes { replica, from, folder } = app.look(Arc::clone(&state), look).await?.map_err(Failure::from)?;
-    let path = format!("/v1/volume-folders/{folder}");
-    let measure =
-        async |node: &Name| AgentClient::of(app, &state, node)?.json::<VolumeSize>(&path, ANSWER, LARGEST).await;
+    let MovableVolumes { replica, from, ids } = app.look(Arc::clone(&state), look).await?.map_err(Failure::from)?;
+    let measure = async |node: &Name| {
+        let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
+        for id in &ids {
+            let agent = AgentClient::of(app, &state, node)?;
+            let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), ANSWER, LARGEST).await?;
+            total = VolumeSize { size: Bytes::new(total.size.get().saturating_add(size.get())), free };
+        }
+        Ok::<_, Failure>(total)
+    };
     let (here, there) = futures_util::future::try_join(measure(&from), measure(node)).await?;
     if there.free <= here.size {
         let message = format!("the volumes of {owner} take {}, and {node} has only {} free", here.size, there.free);

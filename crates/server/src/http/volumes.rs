@@ -4,18 +4,19 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
-use icefield_api::{VolumeChoice, VolumeOwner, VolumeRelease, Volumes};
-use icefield_cluster::state::{LeftVolume, VolumeStep};
+use icefield_api::{ErrorCode, VolumeChoice, VolumeDetach, VolumeRelease, VolumeRemoval, Volumes};
+use icefield_cluster::reconcile::{Difference, differences};
+use icefield_cluster::state::{Usage, VolumeStep};
 use icefield_cluster::{Command, view};
-use icefield_plan::{ReplicaId, VolumeFolder};
+use icefield_plan::VolumeId;
 
 use super::agents::AgentClient;
-use super::app::{App, settle};
+use super::app::App;
 use super::failure::Failure;
 use super::reading::{Answer, Read};
-use super::write::JsonWrite;
+use super::write::{JsonWrite, Write};
 
-/// Returns the volumes on the nodes' own disks, including those that were left behind.
+/// Returns the volumes on the nodes' own disks, including orphaned ones.
 pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Volumes>, Failure> {
     let read = Read::of(&app, &uri).await?;
     let volumes = app.leading.look(|seen| view::volumes(&read.state, Some(seen))).await;
@@ -23,65 +24,81 @@ pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer
     Ok(read.answer(Volumes { stale: read.stale, ..volumes }))
 }
 
-/// Lets a replica start on another node, with empty volumes.
+/// Gives up the data of a replica or job.
 pub(crate) async fn release(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeRelease>,
 ) -> Result<Json<Volumes>, Failure> {
     let VolumeRelease { owner } = body.parse().await?;
-    app.change(&write, Command::Volume { at: app.clock.now(), step: VolumeStep::Release { owner } }).await?;
-    Ok(Json(view::volumes(&*app.group.state().await, None)))
+    change(&app, &write, VolumeStep::Release { owner }).await
 }
 
-/// Selects the volumes that a replica will use when it is declared again.
+/// Chooses the copies on one node as the data of their owner.
 pub(crate) async fn choose(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeChoice>,
 ) -> Result<Json<Volumes>, Failure> {
-    let VolumeChoice { owner, node, namespace } = body.parse().await?;
-    let step = VolumeStep::Use { owner, node, namespace };
-    app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
-    Ok(Json(view::volumes(&*app.group.state().await, None)))
+    change(&app, &write, VolumeStep::Use(body.parse().await?)).await
 }
 
-/// Removes volumes that were left behind, with all their data.
+/// Allows the next release to drop a volume.
+pub(crate) async fn detach(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<VolumeDetach>,
+) -> Result<Json<Volumes>, Failure> {
+    change(&app, &write, VolumeStep::Detach(body.parse().await?)).await
+}
+
+/// Ends the recovery after a restore, whatever still differs.
+pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<Json<Volumes>, Failure> {
+    let state = app.state().await?;
+    let differences = app.leading.look(|seen| differences(&state, seen)).await?;
+    let unplanned = differences.into_iter().filter_map(|difference| match difference {
+        Difference::Unplanned(replica, node) => Some((replica, node)),
+        _ => None,
+    });
+    change(&app, &write, VolumeStep::Resume { unplanned: unplanned.collect() }).await
+}
+
+/// Deletes orphaned volumes with their data.
 ///
-/// First the servers agree that nothing may use the volumes any more, then the node's agent removes them. A repeated
-/// request continues where the last one ended.
+/// First the servers agree that nothing may use them any more, then the node's agent deletes them, and then the leader drops their
+/// records, because the node no longer reports them. A repeated request continues where the last one ended.
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
-    JsonWrite(write, body): JsonWrite<VolumeChoice>,
+    JsonWrite(write, body): JsonWrite<VolumeRemoval>,
 ) -> Result<Json<Volumes>, Failure> {
-    let VolumeChoice { owner, node, namespace } = body.parse().await?;
-    let step = VolumeStep::Remove { owner: owner.clone(), node: node.clone(), namespace: namespace.clone() };
-    app.change(&write, Command::Volume { at: app.clock.now(), step }).await?;
+    /// The timeout for the agent's response, which only renames a directory, and then for its report.
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    let removal = body.parse().await?;
+    app.change(&write, Command::Volume { at: app.clock.now(), step: VolumeStep::Remove(removal.clone()) }).await?;
     let state = app.group.state().await;
-    if let Some(left) = state.left.find(&owner, &node, namespace.as_ref()).filter(|left| left.removing) {
-        // A node that was removed has no agent to ask.
-        if state.nodes.get(&node).is_some_and(|record| !record.removed) {
-            delete(&app, &state, &owner, left).await?;
+    // A node that was removed has no agent to ask.
+    if state.nodes.get(&removal.node).is_some_and(|record| !record.removed) {
+        for id in being_removed(&state, &removal) {
+            AgentClient::of(&app, &state, &removal.node)?.delete(&format!("/v1/volumes/{id}"), TIMEOUT).await?;
         }
-        let step = VolumeStep::Removed { owner, node, namespace };
-        settle(app.group.propose(Command::Volume { at: app.clock.now(), step }).await?)?;
     }
+    let forgotten = async {
+        while !being_removed(&*app.group.state().await, &removal).is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, forgotten).await.map_err(|_| {
+        Failure::new(ErrorCode::Conflict, format!("{} has not confirmed the removal; try again", removal.node))
+    })?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))
 }
 
-/// Makes the agent of a node remove the folder of volumes that were left there.
-async fn delete(
-    app: &App,
-    state: &icefield_cluster::State,
-    owner: &VolumeOwner,
-    left: &LeftVolume,
-) -> Result<(), Failure> {
-    /// The timeout for the agent's answer. The agent only moves the folder aside before it answers.
-    const ANSWER: Duration = Duration::from_secs(10);
-    let namespace = left.namespace.as_ref();
-    let directory = match (&left.folder, owner.index) {
-        (Some(directory), _) => directory.clone(),
-        (None, Some(index)) => VolumeFolder::of(&ReplicaId::new(owner.service.clone(), index), namespace),
-        (None, None) => VolumeFolder::of_job(&owner.service, namespace),
-    };
-    let path = format!("/v1/volume-folders/{directory}");
-    AgentClient::of(app, state, &left.node)?.delete(&path, ANSWER).await
+fn being_removed(state: &icefield_cluster::State, removal: &VolumeRemoval) -> Vec<VolumeId> {
+    let on_node = state.volumes.of(&removal.owner).iter().filter(|record| record.node == removal.node);
+    let meant = on_node.filter(|record| record.usage == Usage::Removing && removal.id.is_none_or(|id| id == record.id));
+    meant.map(|record| record.id).collect()
+}
+
+/// Proposes a step, and returns the volumes after it.
+pub(super) async fn change(app: &App, write: &Write, step: VolumeStep) -> Result<Json<Volumes>, Failure> {
+    app.change(write, Command::Volume { at: app.clock.now(), step }).await?;
+    Ok(Json(view::volumes(&*app.group.state().await, None)))
 }

@@ -1,36 +1,40 @@
 //! A server's work for metrics. Every server keeps the history and copies it from the others (`copy`). The leader also records it
-//! (`record`), raises alerts (`alerts`), chooses numbers of replicas (`autoscale`), and exports metrics (`export`) and the traces of applies (`traces`).
+//! (`record`), finds conditions (`objectives`, `symptoms`, `probes`), sends them as alerts (`alerts`),
+//! chooses numbers of replicas (`autoscale`), and exports metrics (`export`) and the traces of applies (`traces`).
 //!
 //! None of it is needed to run the cluster. So no failure here ends the server, and all that takes time runs on other threads.
 
 mod alerts;
 pub(crate) mod autoscale;
 mod copy;
-mod deliver;
 mod export;
+mod objectives;
 mod outside;
 mod own_metrics;
+mod probes;
 mod prometheus;
 mod rebalance;
 mod record;
 mod risks;
 mod sizes;
 mod store;
+mod symptoms;
 mod traces;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use icefield_api::{EventKind, Line, Severity};
+use icefield_api::{Condition, EventKind, Line, Severity};
 use icefield_cluster::Command;
+use icefield_cluster::observe::FindingSource;
 use icefield_metrics::recorder::{NodeLoad, Recorder};
 use icefield_raft::Leader;
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ServiceName, Timestamp};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::deliver::run_program;
+pub(crate) use self::alerts::run_program;
 pub(crate) use self::outside::{Outside, OutsideError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
@@ -42,6 +46,8 @@ use crate::http::App;
 
 /// The data that a server's requests and tasks for metrics share.
 pub(crate) struct Monitoring {
+    /// The server's data directory.
+    data: PathBuf,
     pub(crate) history: HistoryStore,
     pub(crate) traces: Traces,
     pub(crate) outside: Outside,
@@ -57,6 +63,8 @@ pub(crate) struct Monitoring {
     risks: Mutex<risks::RiskWatch>,
     hardware: Mutex<risks::HardwareReports>,
     traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
+    /// The nodes whose last samples had a wrong time.
+    clock_skews: Mutex<BTreeMap<Name, Condition>>,
     latest: Mutex<Arc<Latest>>,
 }
 
@@ -82,9 +90,17 @@ impl Monitoring {
         lock(&self.hardware)
     }
 
+    /// Notes that the clock of `node` showed `theirs` in a sample that has arrived at `ours`.
+    pub(crate) fn compare_clock(&self, node: &Name, theirs: Timestamp, ours: Timestamp) {
+        let mut skews = lock(&self.clock_skews);
+        skews.remove(node);
+        skews.extend(symptoms::clock_skew(node, theirs, ours).map(|condition| (node.clone(), condition)));
+    }
+
     /// Creates it for the server with the folder `data`. `authorities` are those for servers outside the cluster.
     pub(crate) fn new(data: &Path, authorities: &Path) -> Self {
         Self {
+            data: data.to_owned(),
             history: HistoryStore::new(data.join("history.redb")),
             traces: Traces::default(),
             outside: Outside::new(authorities),
@@ -96,6 +112,7 @@ impl Monitoring {
             risks: Mutex::default(),
             hardware: Mutex::default(),
             traffic: Mutex::default(),
+            clock_skews: Mutex::default(),
             latest: Mutex::default(),
         }
     }
@@ -126,15 +143,20 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = autoscale::learn(&app) => {}
                 () = sizes::learn(&app) => {}
                 () = export::run(&app) => {}
+                () = alerts::notify(&app) => {}
+                () = alerts::ping(&app) => {}
+                () = probes::watch_nodes(&app) => {}
+                () = probes::watch_secrets(&app) => {}
                 () = rebalance::run(&app) => {}
             }
             (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
             lock(&app.monitoring.autoscalers).clear();
+            lock(&app.monitoring.clock_skews).clear();
             (*lock(&app.monitoring.risks), *app.monitoring.hardware()) = Default::default();
             (*lock(&app.monitoring.uses), *lock(&app.monitoring.traffic)) = Default::default();
         }
     };
-    tokio::join!(lead, copy::run(&app));
+    tokio::join!(lead, copy::run(&app), alerts::watch_quorum(&app));
     // The server takes the first task that ends for the one that serves requests.
     std::future::pending::<()>().await;
 }
@@ -142,6 +164,12 @@ pub(crate) async fn run(app: Arc<App>) {
 /// Returns the time in seconds since 1970.
 pub(crate) fn now(app: &App) -> u32 {
     u32::try_from(app.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
+}
+
+/// Replaces the conditions that one part of the leader has found.
+pub(crate) async fn set_findings(app: &App, source: FindingSource, conditions: Vec<Condition>) {
+    // This fails only at the end of the term, or at its very start; every source reports again.
+    let _ = app.leading.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
 }
 
 /// Adds an event. Returns false if the servers have not agreed on it.

@@ -102,7 +102,7 @@ impl Outside {
     }
 
     /// Sends JSON with the headers of `endpoint`.
-    pub(super) async fn post(
+    pub(crate) async fn post(
         &self,
         app: &App,
         endpoint: &HttpEndpoint,

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use icefield_cluster::observe::FindingSource;
 use icefield_metrics::history::{Interval, Points};
 use icefield_metrics::recorder::{Frame, Subject, step_seconds};
 use icefield_raft::blocking;
 use icefield_spec::{ServiceName, Spec, Telemetry};
 
-use super::alerts::Alerts;
-use super::{Latest, autoscale, lock, now, sizes};
+use super::objectives::Objectives;
+use super::symptoms::ErrorRates;
+use super::{Latest, autoscale, lock, now, set_findings, sizes};
 use crate::http::App;
 
 /// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
@@ -21,7 +23,9 @@ const RECENT: u32 = 120;
 
 /// Records during one term.
 pub(super) async fn run(app: &Arc<App>) {
-    let (mut alerts, mut values) = (Alerts::default(), 0);
+    let mut objectives = Objectives::default();
+    let mut error_rates = ErrorRates::default();
+    let mut values = 0;
     let began = now(app);
     let mut start = began;
     loop {
@@ -40,20 +44,26 @@ pub(super) async fn run(app: &Arc<App>) {
         // Nothing is known about a time in which this server did not run.
         let from = start.max(end.saturating_sub(2 * step));
         start = end;
-        if let Some(recorded) = record(app, (from, end - from), &mut alerts).await {
+        if let Some(recorded) = record(app, (from, end - from), &mut objectives, &mut error_rates).await {
             values = recorded;
         }
     }
 }
 
 /// Ends a step. Returns the number of its values.
-async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<usize> {
+async fn record(
+    app: &Arc<App>,
+    time: Interval,
+    objectives: &mut Objectives,
+    error_rates: &mut ErrorRates,
+) -> Option<usize> {
     let recorder = std::mem::take(&mut *app.monitoring.recorder());
     let hardware = std::mem::take(&mut *app.monitoring.hardware());
     // A leader that is cut off hears of no node, and must not record that as an outage.
     let state = app.state().await.ok()?;
     let spec = Arc::clone(state.spec.as_ref()?);
     let status = app.status(Arc::clone(&state)).await.ok()?;
+    lock(&app.monitoring.clock_skews).retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
     let late = app.leading.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let (declared, before, own) = (Arc::clone(&spec), app.monitoring.latest(), Arc::clone(app));
     let (mut frame, requests, decided) = blocking(move || {
@@ -68,13 +78,17 @@ async fn record(app: &Arc<App>, time: Interval, alerts: &mut Alerts) -> Option<u
     .await
     .ok()?;
     decided.propose(app).await;
-    alerts.store_in(&mut frame.rows);
+    objectives.store_in(&mut frame.rows);
     let values = frame.values();
-    let Frame { rows, loads, problems, .. } = frame;
+    let Frame { rows, loads, problems, routed, .. } = frame;
     if app.group.full().is_none() {
         app.monitoring.history.with(move |history| history.record(time, rows)).await;
     }
-    let alerts = alerts.judge(app, spec).await;
+    let mut conditions = objectives.judge(app, spec).await;
+    conditions.extend(error_rates.step(&routed, time.1));
+    conditions.extend(lock(&app.monitoring.clock_skews).values().cloned());
+    set_findings(app, FindingSource::Metrics, conditions).await;
+    let alerts = objectives.by_service();
     *lock(&app.monitoring.latest) = Arc::new(Latest { loads, problems, requests, alerts });
     Some(values)
 }

@@ -36,7 +36,7 @@ impl<A: AskServers> Search<A> {
         let mut pause = Self::PATIENCE;
         let mut had_seat = false;
         loop {
-            had_seat |= self.has_seat();
+            had_seat |= self.group.has_seat();
             match timeout(pause, leader.changed()).await {
                 Ok(Ok(())) => {
                     self.peer_reports.miss(Vec::new());
@@ -64,16 +64,11 @@ impl<A: AskServers> Search<A> {
         }
     }
 
-    /// Returns true if this server is a member of the group, as far as it knows.
-    fn has_seat(&self) -> bool {
-        self.group.seats().iter().any(|seat| seat.member.name == self.group.name())
-    }
-
     /// Asks the others for the list of servers. `had_seat` distinguishes a removed server from one that has just
     /// joined: neither is in its own list.
     async fn ask_known(&self, had_seat: bool) {
         let seats = self.group.seats();
-        let has_seat = self.has_seat();
+        let has_seat = self.group.has_seat();
         let others = seats.iter().filter(|seat| seat.member.name != self.group.name());
         let known: Vec<String> = others.clone().map(|seat| seat.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
@@ -112,12 +107,24 @@ impl<A: AskServers> Search<A> {
         }
     }
 
-    /// Asks the servers with the URLs `known`. If fewer than a majority answer, it also asks the servers that their answers name.
+    /// Asks the servers with the URLs `known`, and then also the new ones that their answers name.
     async fn ask_twice(&self, mut known: Vec<String>) -> Result<SurveyResult, A::Error> {
         let result = SurveyResult::of(self, &known, &self.named).await?;
+        let count = known.len();
+        if result.by_majority {
+            // Some of this majority may lag behind, too. Then only the new servers can complete a majority for the present list.
+            let own = result.servers.iter().find(|server| server.name == self.group.name()).map(|server| &server.url);
+            let new: Vec<&String> =
+                result.mentioned.iter().filter(|url| !known.contains(url) && Some(*url) != own).collect();
+            if new.is_empty() || result.as_of > *self.group.members().borrow() {
+                return Ok(result);
+            }
+            known.extend(new.into_iter().cloned());
+            return SurveyResult::of_some(self, &known, count, &[]).await;
+        }
         let others = result.servers.iter().filter(|server| server.name != self.group.name());
         let new: Vec<String> = others.map(|server| server.url.clone()).filter(|url| !known.contains(url)).collect();
-        if result.by_majority || new.is_empty() {
+        if new.is_empty() {
             return Ok(result);
         }
         known.extend(new);

@@ -3,7 +3,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -92,7 +92,7 @@ impl AuditFeed {
         self.sink.send(lines).await?;
         let text = serde_json::to_vec(&end).map_err(|error| error.to_string())?;
         let mark_file = self.mark_file.clone();
-        let written = tokio::task::spawn_blocking(move || write_secret(&mark_file, &text)).await;
+        let written = tokio::task::spawn_blocking(move || write_private(&mark_file, &text)).await;
         // If the mark is lost, the entries are sent once more.
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
             tracing::warn!(%error, "{} cannot be written", self.mark_file.display());

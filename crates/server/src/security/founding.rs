@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{TokenProof, Validity};
-use icefield_client::{IdentityFolder, KeyringContent, write_secret};
+use icefield_client::{IdentityFolder, KeyringContent};
 use icefield_cluster::state::{Secret, TrustStep, VALIDITY};
 use icefield_cluster::{Applied, Command, State};
+use icefield_fs::write_private;
 use icefield_pki::{Authority, Chain, Credential, Identity, KeyPair, UserToken};
 use icefield_raft::{Group, Leader};
 use icefield_spec::{Name, Timestamp};
@@ -69,7 +70,7 @@ impl Founding {
         let bundle = (&founding.authority).into();
         let content = KeyringContent::new(bundle, Some(Credential::new(chain, key)?));
         let write = |path: PathBuf, content: &[u8]| {
-            write_secret(&path, content).map_err(|source| SecurityError::Io { path, source })
+            write_private(&path, content).map_err(|source| SecurityError::Io { path, source })
         };
         write(Self::admin_token(data), format!("{}\n", token.reveal()).as_bytes())?;
         let text = serde_json::to_vec(&founding).map_err(io::Error::from);

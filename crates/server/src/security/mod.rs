@@ -107,9 +107,7 @@ pub enum SecurityError {
     #[error(transparent)]
     Join(#[from] JoinError),
     /// The certificate in the folder names another machine.
-    #[error(
-        "the identity in {path} is that of {found}, and this is server {name}; give each server a folder of its own"
-    )]
+    #[error("{path} belongs to {found}, and this is server {name}; correct --name or --data")]
     Other {
         /// The folder.
         path: PathBuf,

@@ -28,6 +28,10 @@ pub(super) fn known(data: &Path) -> Result<FolderContents, SecurityError> {
 impl OwnAuthority {
     /// Opens the authority with the cluster key that was granted to this server. Its private key is in the folder, too.
     pub(super) fn open(known: &FolderContents, data: &Path, name: &Name) -> Result<Self, SecurityError> {
+        if known.server != name.as_str() {
+            let found = format!("server {}", known.server);
+            return Err(SecurityError::Other { path: data.to_owned(), found, name: name.to_string() });
+        }
         let trust = &known.state().trust;
         let vault = Vault::of(data, name.as_str());
         let vault = vault.map_err(|source| SecurityError::Io { path: data.to_owned(), source })?;

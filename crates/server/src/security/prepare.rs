@@ -37,9 +37,9 @@ pub(crate) async fn prepare(
         && !anew
     {
         check(&content, &name, data)?;
-        if has_ended(&content, now) && is_used(data) {
-            // The server was off for so long that its certificate has expired, and no other server would accept it. But
-            // it can open the authority's key and issue itself a new certificate. It keeps its own key, because the others know it by that.
+        if is_invalid(&content, now) && is_used(data) {
+            // The server was off for long, or its clock was ahead, so nobody would accept its certificate. But it can open the
+            // CA's key and issue itself a new one. It keeps its own key, because the others know it by that.
             let authority = OwnAuthority::open(&known(data)?, data, &name)?;
             let renew =
                 |own: Credential| own.renewed(authority.issue(&own.request()?, now)?).map_err(SecurityError::from);
@@ -89,8 +89,8 @@ fn is_used(data: &Path) -> bool {
     FolderDisk::open(data.to_owned()).is_ok_and(|disk| icefield_raft::is_used(&disk))
 }
 
-fn has_ended(content: &KeyringContent, now: Timestamp) -> bool {
-    content.credential.as_ref().is_some_and(|credential| credential.expires() <= now)
+fn is_invalid(content: &KeyringContent, now: Timestamp) -> bool {
+    content.credential.as_ref().is_some_and(|credential| !credential.is_valid_at(now))
 }
 
 fn check(content: &KeyringContent, name: &Name, data: &Path) -> Result<(), SecurityError> {

@@ -2,11 +2,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_client::write_secret;
+use icefield_fs::write_private;
+use icefield_spec::Revision;
 use icefield_vault::ServerKey;
 use zeroize::Zeroizing;
 
 /// The file in a server's folder with the server's private key. It is nowhere else.
+///
+/// Any bytes are a valid key, and a lone server cannot replace its own. So the file has the key twice, each time with a checksum.
 pub(crate) struct KeyFile(PathBuf);
 
 impl KeyFile {
@@ -20,16 +23,29 @@ impl KeyFile {
         &self.0
     }
 
-    /// Reads the key, or creates one if there is none.
+    /// Reads the key, and repairs the file if one of its copies is damaged. Creates a key if there is none, or if both copies are
+    /// damaged: the other servers then grant the cluster key again.
     ///
     /// # Errors
-    /// The file cannot be read or written, or contains no key.
+    /// The file cannot be read or written.
     pub(crate) fn open(&self) -> io::Result<ServerKey> {
-        if let Some(key) = self.read()? {
-            return Ok(key);
+        let known = match self.read() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let damaged = self.0.with_added_extension("damaged");
+                tracing::error!("{error}; it is kept as {}, and this server gets a new key", damaged.display());
+                fs::rename(&self.0, damaged)?;
+                None
+            }
+            known => known?,
+        };
+        let Some(key) = known else {
+            let key = ServerKey::generate();
+            return self.write(&key).map(|()| key);
+        };
+        if *Zeroizing::new(fs::read(&self.0)?) != encode(&key).as_bytes() {
+            tracing::warn!("{} was damaged, and is repaired", self.0.display());
+            self.write(&key)?;
         }
-        let key = ServerKey::generate();
-        self.write(&key)?;
         Ok(key)
     }
 
@@ -38,14 +54,16 @@ impl KeyFile {
     /// # Errors
     /// The file cannot be read, or contains no key.
     pub(crate) fn read(&self) -> io::Result<Option<ServerKey>> {
-        let text = match fs::read_to_string(&self.0) {
-            Ok(text) => Zeroizing::new(text),
+        let bytes = match fs::read(&self.0) {
+            Ok(bytes) => Zeroizing::new(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        ServerKey::from_text(&text).map(Some).map_err(|error| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{} holds no key: {error}", self.0.display()))
-        })
+        // The damage may have hit the line break between the copies.
+        let (first, second) = bytes.split_at(bytes.len() / 2);
+        let key = bytes.split(|byte| *byte == b'\n').chain([first, second]).find_map(decode);
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} holds no key", self.0.display()));
+        key.map(Some).ok_or_else(damaged)
     }
 
     /// Replaces the key.
@@ -53,8 +71,22 @@ impl KeyFile {
     /// # Errors
     /// The file cannot be written.
     pub(crate) fn write(&self, key: &ServerKey) -> io::Result<()> {
-        write_secret(&self.0, key.to_text().as_bytes())
+        write_private(&self.0, encode(key).as_bytes())
     }
+}
+
+fn encode(key: &ServerKey) -> Zeroizing<String> {
+    let text = key.to_text();
+    let line = Zeroizing::new(format!("{} {}\n", text.trim(), Revision::of(&text.trim()).short()));
+    Zeroizing::new(line.repeat(2))
+}
+
+fn decode(line: &[u8]) -> Option<ServerKey> {
+    let (text, checksum) = str::from_utf8(line).ok()?.trim().rsplit_once(' ')?;
+    if Revision::of(&text).short() != checksum {
+        return None;
+    }
+    ServerKey::from_text(text).ok()
 }
 
 #[cfg(test)]
@@ -71,7 +103,31 @@ mod tests {
         assert_eq!(file.open().unwrap().public(), key.public());
         let mode = fs::metadata(file.path()).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn any_wrong_byte_is_repaired() {
+        let home = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(home.path());
+        let key = file.open().unwrap();
+        let intact = fs::read(file.path()).unwrap();
+        for position in 0..intact.len() {
+            let mut damaged = intact.clone();
+            damaged[position] ^= 1;
+            fs::write(file.path(), damaged).unwrap();
+            assert_eq!(file.open().unwrap().public(), key.public(), "{position}");
+            assert_eq!(fs::read(file.path()).unwrap(), intact);
+        }
+    }
+
+    #[test]
+    fn a_file_beyond_repair_is_kept_and_replaced() {
+        let home = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(home.path());
         fs::write(file.path(), "junk").unwrap();
-        assert!(file.open().unwrap_err().to_string().contains("holds no key"));
+        assert!(file.read().unwrap_err().to_string().contains("holds no key"));
+        let key = file.open().unwrap();
+        assert_eq!(file.read().unwrap().unwrap().public(), key.public());
+        assert_eq!(fs::read_to_string(home.path().join("secrets.key.damaged")).unwrap(), "junk");
     }
 }

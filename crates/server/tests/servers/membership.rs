@@ -108,6 +108,8 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     group.wait_for_voters(&[leader]);
     let error = group.block_on(client.remove_server(&format!("s{leader}"), true)).unwrap_err().to_string();
     assert!(error.contains("only server with a vote"), "{error}");
+    let events = group.block_on(client.events(None, std::time::Duration::ZERO)).unwrap().events;
+    assert_eq!(events.iter().filter(|event| event.message.starts_with("is removed")).count(), 2, "{events:#?}");
 }
 
 #[test]
@@ -172,7 +174,8 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
     let after = group.block_on(group.client().node_plan(&node, None, Duration::ZERO)).unwrap().unwrap();
     assert!(after.number.get() > before.number.get() + 100_000, "{} → {}", before.number, after.number);
-    assert_eq!(after.plan, before.plan);
+    assert_eq!(after.plan.replicas, before.plan.replicas);
+    assert!(after.plan.recovering, "the node has not reported its volumes");
     // Other servers can join the restored cluster.
     let begin = Begin::Join { servers: vec![group.url(0)], replaces: None };
     let data = group.data(0).with_file_name("second");

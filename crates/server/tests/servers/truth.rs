@@ -178,6 +178,17 @@ fn of_two_plans_against_the_same_state_only_one_is_carried_out() {
 }
 
 #[test]
+fn an_idle_server_that_is_alone_has_its_quorum() {
+    let group = Group::start(1);
+    let client = group.client_of(group.leader()).stale(true);
+    let heard = || group.block_on(client.status(None, Duration::ZERO)).unwrap().stale.unwrap().leader_heard.unwrap();
+    let first = heard();
+    // Otherwise it would alert that the quorum is lost, 20 s after its last write.
+    std::thread::sleep(Duration::from_secs(2));
+    assert!((heard() - first).get() >= 1_900);
+}
+
+#[test]
 fn a_request_that_is_repeated_is_done_once_and_gets_the_same_answer() {
     // The frequent snapshots make the last server to answer start from a snapshot.
     let mut group = Group::start_with(3, Timings { snapshot_every: 5, keep_entries: 0, ..Timings::default() });

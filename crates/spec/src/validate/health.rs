@@ -11,33 +11,32 @@ const MAX_HEADER: usize = 4_096;
 const OWN_HEADERS: [&str; 5] = ["connection", "content-length", "transfer-encoding", "te", "upgrade"];
 
 impl Check<'_> {
-    pub(super) fn health(&mut self, path: &str, unit: &Unit, health: &Health) {
-        let at = format!("{path}.health");
+    pub(super) fn health(&mut self, at: &str, unit: &Unit, health: &Health) {
         if let Some(port) = health.probe.port()
             && !unit.ports.contains_key(port)
         {
             let help = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
-            self.report(&at, format!("the service has no port {:?}", port.as_str())).help = help;
+            self.report(at, format!("the service has no port {:?}", port.as_str())).help = help;
         }
         match &health.probe {
             Probe::Http { path, .. } if !path.starts_with('/') || path.contains(char::is_whitespace) => {
-                self.report(&at, format!("{path:?} is not a path; it starts with \"/\" and holds no white space"));
+                self.report(at, format!("{path:?} is not a path; it starts with \"/\" and holds no white space"));
             }
-            Probe::Exec { command } => self.command(&at, command, unit),
+            Probe::Exec { command } => self.command(at, command, unit),
             _ => {}
         }
         match &health.probe {
-            Probe::Http { http, .. } => self.http_check(&at, http),
+            Probe::Http { http, .. } => self.http_check(at, http),
             Probe::Grpc { service, host, .. } => {
                 let is_plain =
                     |text: &str| text.len() <= MAX_HEADER && text.bytes().all(|byte| byte.is_ascii_graphic());
                 if !is_plain(service) || !host.as_deref().is_none_or(is_plain) {
-                    self.report(&at, "the service and the host of a gRPC check are plain names without white space");
+                    self.report(at, "the service and the host of a gRPC check are plain names without white space");
                 }
             }
             Probe::Tcp { .. } | Probe::Exec { .. } => {}
         }
-        self.probe_timing(&at, health);
+        self.probe_timing(at, health);
     }
 
     fn http_check(&mut self, at: &str, http: &HttpCheck) {

@@ -37,7 +37,7 @@ impl<'a> Check<'a> {
 
     /// Reports fields that a job's unit cannot have.
     fn job_unit(&mut self, path: &str, unit: &Unit) {
-        if unit.health.is_some() {
+        if unit.health.is_some() || unit.liveness.is_some() {
             let message = "a job has no health check: it is well when it ends with exit code 0";
             self.report(format!("{path}.health"), message);
         }

@@ -107,7 +107,9 @@ impl Check<'_> {
     pub(super) fn telemetry(&mut self) {
         self.count_objectives();
         self.reserved_secret();
-        let Some(Telemetry { every, export, prometheus, alerts, login }) = self.spec.telemetry.as_deref() else {
+        let Some(Telemetry { every, export, prometheus, alerts, dead_mans_switch, login }) =
+            self.spec.telemetry.as_deref()
+        else {
             return;
         };
         if !(Millis::new(1_000)..=Millis::new(300_000)).contains(every) {
@@ -115,6 +117,7 @@ impl Check<'_> {
         }
         export.iter().for_each(|endpoint| self.endpoint("telemetry.export", endpoint));
         prometheus.iter().for_each(|endpoint| self.endpoint("telemetry.prometheus", endpoint));
+        dead_mans_switch.iter().for_each(|endpoint| self.endpoint("telemetry.dead_mans_switch", endpoint));
         if alerts.len() > MAX_RECEIVERS {
             self.report("telemetry.alerts", format!("{} receivers; at most {MAX_RECEIVERS} may be", alerts.len()));
         }

@@ -66,8 +66,15 @@ impl<'a> Check<'a> {
         for used in &unit.uses {
             self.find_or_report(&format!("{path}.uses"), used);
         }
+        for port in unit.public.iter().filter(|port| !unit.ports.contains_key(*port)) {
+            let help = self.suggestion(port.as_str(), unit.ports.keys().map(|name| name.as_str()));
+            self.report(format!("{path}.public"), format!("the service has no port {:?}", port.as_str())).help = help;
+        }
         if let Some(health) = &unit.health {
-            self.health(path, unit, health);
+            self.health(&format!("{path}.health"), unit, health);
+        }
+        if let Some(liveness) = &unit.liveness {
+            self.health(&format!("{path}.liveness"), unit, liveness);
         }
         if unit.restart.pause > unit.restart.max_pause {
             let RestartPolicy { pause, max_pause, .. } = unit.restart;

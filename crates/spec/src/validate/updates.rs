@@ -19,9 +19,9 @@ impl Check<'_> {
 
     /// Checks the settings by which new replicas or systems prove themselves.
     pub(super) fn rollout_timing(&mut self, at: &str, update: &Update) {
-        if update.healthy_for >= update.deadline {
-            let message =
-                format!("healthy_for ({}) must be shorter than deadline ({})", update.healthy_for, update.deadline);
+        let healthy_for = update.healthy_for.max(update.first_healthy_for);
+        if healthy_for >= update.deadline {
+            let message = format!("healthy_for ({healthy_for}) must be shorter than deadline ({})", update.deadline);
             self.report(at, message);
         }
         if let Strategy::Canary { share, .. } = update.kind {

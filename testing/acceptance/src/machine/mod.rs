@@ -19,6 +19,7 @@ use tempfile::TempDir;
 
 pub use self::shell::Shell;
 pub(crate) use self::shell::stdout_of;
+use crate::fleet::PROGRAM;
 use crate::wait_for;
 
 /// Room for three copies of an unoptimised `icefield`, as during an upgrade, and for the application.
@@ -83,6 +84,14 @@ impl Machine {
         self.try_shell().expect("the machine has no power")
     }
 
+    /// Puts the `icefield` that Cargo has built into the machine's `PATH`.
+    pub fn copy_program(&self) {
+        require::program("strip");
+        // Tests are in target/PROFILE/deps. More than half of the program is symbols, and it is copied many times.
+        let built = std::env::current_exe().unwrap().with_file_name("../icefield");
+        stdout_of(Command::new("strip").arg(built).arg("-o").arg(self.shell().host_path(PROGRAM))).unwrap();
+    }
+
     pub(crate) fn try_shell(&self) -> Option<Shell> {
         self.container.as_ref()?.shell()
     }
@@ -119,13 +128,21 @@ impl Machine {
         self.network.hosts.borrow().set_plugged(self.host, plugged).unwrap();
     }
 
-    pub(crate) fn address(&self) -> Ipv4Addr {
+    /// Returns its address on the network.
+    pub fn address(&self) -> Ipv4Addr {
         self.network.hosts.borrow().address_of(self.host)
     }
 
     /// Replaces the address by one that no machine has had.
     pub(crate) fn change_address(&self) {
         self.network.hosts.borrow_mut().move_away(self.host).unwrap();
+    }
+
+    /// Blocks all writes to the disk, until the result is dropped.
+    pub(crate) fn freeze_disk(&self) -> FrozenDisk {
+        let root = self.shell().host_path("/");
+        stdout_of(Command::new("fsfreeze").arg("--freeze").arg(&root)).unwrap();
+        FrozenDisk(root)
     }
 
     pub(crate) fn network_namespace(&self) -> PathBuf {
@@ -143,6 +160,15 @@ impl Drop for Machine {
         let _ = self.try_shell().map(|shell| shell.try_run(DROP_UNFLUSHED_WRITES));
         self.container = None;
         self.network.hosts.borrow_mut().remove(self.host);
+    }
+}
+
+/// The mount point of a frozen file system. Dropping it thaws that.
+pub(crate) struct FrozenDisk(PathBuf);
+
+impl Drop for FrozenDisk {
+    fn drop(&mut self) {
+        let _ = stdout_of(Command::new("fsfreeze").arg("--unfreeze").arg(&self.0));
     }
 }
 

@@ -3,7 +3,7 @@
 use super::maintenance::{add_machine, move_database};
 use super::{Disruption, Expected, Victim};
 use crate::fleet::Fleet;
-use crate::{Machine, Scenario};
+use crate::{Machine, Scenario, wait_for};
 
 pub(super) fn kill_server(fleet: &Fleet, victim: Victim<'_>) -> Expected {
     fleet.machines[victim.name].shell().run("systemctl kill --signal KILL icefield-server");
@@ -14,6 +14,28 @@ pub(super) fn kill_node(fleet: &Fleet, victim: Victim<'_>) -> Expected {
     // The replicas are in the agent's cgroup.
     fleet.machines[victim.name].shell().run("echo 1 > /sys/fs/cgroup/system.slice/icefield-agent.service/cgroup.kill");
     Disruption::AllRequests.with_node_event(victim)
+}
+
+pub(super) fn suspend_agent(Scenario { fleet, watchdog, .. }: &Scenario, victim: Victim<'_>) -> Expected {
+    let shell = fleet.machines[victim.name].shell();
+    shell.run("systemctl kill --kill-whom main --signal STOP icefield-agent");
+    watchdog.wait_for_alert("node-lost");
+    shell.run("systemctl kill --kill-whom main --signal CONT icefield-agent");
+    Disruption::None.with_node_event(victim)
+}
+
+pub(super) fn lose_quorum(scenario: &mut Scenario, survivor: Victim<'_>) -> Expected {
+    let others = || scenario.fleet.machines.iter().filter(|(name, _)| *name != survivor.name);
+    others().for_each(|(_, machine)| drop(machine.shell().run("systemctl stop icefield-server")));
+    scenario.watchdog.wait_for_alert("quorum-lost");
+    // The alert must be resolved even if the server that sent it has been restarted.
+    let shell = scenario.fleet.machines[survivor.name].shell();
+    wait_for("the alert's record", || shell.try_run("grep quorum-lost /var/lib/icefield/server/alerts-sent-*"));
+    shell.run("systemctl restart icefield-server");
+    others().for_each(|(_, machine)| drop(machine.shell().run("systemctl start icefield-server")));
+    scenario.watchdog.wait_for_no_alerts();
+    scenario.excuse_cron_job();
+    Disruption::None.without_event()
 }
 
 pub(super) fn unplug(scenario: &mut Scenario, victim: Victim<'_>) -> Expected {
@@ -53,12 +75,23 @@ pub(super) fn fill_disk(fleet: &Fleet, victim: Victim<'_>) -> Expected {
     // ext4 keeps what it has allocated when it runs out of space.
     shell.try_run("fallocate --length 1T ballast").expect_err("the disk is not full");
     let node = format!("node/{}", victim.name);
-    fleet.wait_for_status("the full disk to be reported", |status| {
-        let is_reported = status.troubles.iter().any(|one| one["machine"] == node && one["kind"] == "full-disk");
-        if is_reported { Ok(()) } else { Err(format!("{:?}", status.troubles)) }
-    });
+    fleet.wait_for_status("the full disk to be reported", |status| status.check_condition("disk-pressure", &node));
     shell.run("rm ballast");
     victim.planned_disruption().with_node_event(victim)
+}
+
+pub(super) fn stall_disk(scenario: &mut Scenario, victim: Victim<'_>) -> Expected {
+    let fleet = &scenario.fleet;
+    let frozen = fleet.machines[victim.name].freeze_disk();
+    // A stalled disk does no harm before there is something to write.
+    wait_for("a write despite the stalled disk", || fleet.operator().try_run("icefield events add 'a note'"));
+    fleet.wait_for_status("another leader", |status| match status.leader.as_deref() {
+        Some(leader) if leader != victim.name => Ok(()),
+        leader => Err(format!("the leader is {leader:?}")),
+    });
+    drop(frozen);
+    scenario.excuse_cron_job();
+    Disruption::AllRequests.with_event("leader", "server ")
 }
 
 pub(super) fn destroy(scenario: &mut Scenario, victim: Victim<'_>) -> Expected {

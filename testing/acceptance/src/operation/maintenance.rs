@@ -36,7 +36,8 @@ pub(super) fn restore_drill(fleet: &Fleet) -> Expected {
     let spare = Machine::new(&fleet.network, "spare");
     spare.set_plugged(false);
     let shell = spare.shell();
-    back_up(fleet, shell);
+    back_up(fleet);
+    copy_backup(fleet, shell);
     fs::copy(fleet.operator().host_path(PROGRAM), shell.host_path(PROGRAM)).unwrap();
     let address = format!("{}:7700", spare.address());
     let server = format!("--name spare --listen {address} --data /root/restored");
@@ -69,6 +70,7 @@ pub(super) fn restore(scenario: &mut Scenario) -> Expected {
     git("push icefield staging").unwrap();
     git("branch -D staging").unwrap();
 
+    back_up(fleet);
     restore_servers(fleet);
     let refusal = git("push icefield main~:refs/heads/main").expect_err("an outdated clone replaced production");
     assert!(refusal.contains("does not contain the running commit"), "{refusal}");
@@ -80,10 +82,10 @@ pub(super) fn restore(scenario: &mut Scenario) -> Expected {
     Disruption::None.with_event("rollout", "service shop/web")
 }
 
-/// Makes a backup, deletes all data of the servers and their git endpoints, and restores it. The agents keep running.
-fn restore_servers(fleet: &Fleet) {
+/// Deletes all data of the servers and their git endpoints, and restores the last backup. The agents keep running.
+pub(super) fn restore_servers(fleet: &Fleet) {
     let (first, machine) = fleet.machines.first_key_value().unwrap();
-    back_up(fleet, machine.shell());
+    copy_backup(fleet, machine.shell());
     for machine in fleet.machines.values() {
         machine.shell().run("systemctl stop icefield-server icefield-git; rm -r /var/lib/icefield/server*");
     }
@@ -99,9 +101,12 @@ fn restore_servers(fleet: &Fleet) {
     }
 }
 
-/// Makes the files `backup` and `backup.key`, and copies them to a machine.
-fn back_up(fleet: &Fleet, destination: Shell) {
+/// Makes the files `backup` and `backup.key` on the laptop.
+pub(super) fn back_up(fleet: &Fleet) {
     fleet.operator().run("rm -f backup backup.key; icefield backup backup --key-out backup.key");
+}
+
+fn copy_backup(fleet: &Fleet, destination: Shell) {
     for file in ["/root/backup", "/root/backup.key"] {
         fs::copy(fleet.operator().host_path(file), destination.host_path(file)).unwrap();
     }

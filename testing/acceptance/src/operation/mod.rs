@@ -1,5 +1,6 @@
 //! To add a command or a fault, add a variant to [`Operation`] and to its list, and a function to one of these modules.
 
+mod data;
 mod faults;
 mod maintenance;
 mod releases;
@@ -18,6 +19,8 @@ pub enum Operation {
     Release,
     /// Pushes a release that crashes at its start.
     CrashingRelease,
+    /// Pushes a release that crashes after eight seconds.
+    LateCrash,
     /// Pushes a release whose migration fails.
     FailingMigration,
     /// Pushes a release, and rolls it back at the git endpoint.
@@ -38,6 +41,18 @@ pub enum Operation {
     Restore,
     /// Moves the database to another machine.
     MoveDatabase,
+    /// Moves the database, and then restores a backup of the cluster from before that.
+    RestoreAfterMove,
+    /// Pushes a release that renames the key of the database's volume.
+    RenameVolume,
+    /// Applies a file without the database's node, and then the right one.
+    UndeclareDatabaseNode,
+    /// Restarts the database while its directory is missing, and puts that back.
+    HideVolumes,
+    /// Suspends the agent of the database until an alert reports it.
+    SuspendAgent,
+    /// Stops the other two servers until an alert reports it.
+    LoseQuorum(Target),
     /// Drains a node, and uncordons it.
     Drain(Target),
     /// Gives a machine another IP address.
@@ -58,6 +73,8 @@ pub enum Operation {
     Blackout,
     /// Fills a disk until the cluster reports it.
     FillDisk(Target),
+    /// Blocks all writes to the leader's disk until the cluster works without it.
+    StallLeaderDisk,
     /// Destroys a machine, and installs a new one. The database leaves it before.
     Destroy(Target),
 }
@@ -103,6 +120,14 @@ impl Operation {
             Self::Blackout,
             Self::FillDisk(target()),
             Self::Destroy(target()),
+            Self::LateCrash,
+            Self::RestoreAfterMove,
+            Self::RenameVolume,
+            Self::UndeclareDatabaseNode,
+            Self::HideVolumes,
+            Self::SuspendAgent,
+            Self::StallLeaderDisk,
+            Self::LoseQuorum(target()),
         ];
         all.shuffle(&mut rng);
         all
@@ -113,6 +138,7 @@ impl Operation {
         match self {
             Self::Release => releases::release(scenario),
             Self::CrashingRelease => releases::crashing_release(scenario),
+            Self::LateCrash => releases::late_crash(scenario),
             Self::FailingMigration => releases::failing_migration(scenario),
             Self::Rollback => releases::rollback(scenario),
             Self::UndoAndRetry => releases::undo_and_retry(scenario),
@@ -123,6 +149,12 @@ impl Operation {
             Self::RestoreDrill => maintenance::restore_drill(&scenario.fleet),
             Self::Restore => maintenance::restore(scenario),
             Self::MoveDatabase => maintenance::move_database(&scenario.fleet, roles.pick(Target::Database)),
+            Self::RestoreAfterMove => data::restore_after_move(scenario, roles.pick(Target::Database)),
+            Self::RenameVolume => data::rename_volume(scenario),
+            Self::UndeclareDatabaseNode => data::undeclare_node(scenario, roles.pick(Target::Database)),
+            Self::HideVolumes => data::hide_volumes(scenario, roles.pick(Target::Database)),
+            Self::SuspendAgent => faults::suspend_agent(scenario, roles.pick(Target::Database)),
+            Self::LoseQuorum(target) => faults::lose_quorum(scenario, roles.pick(target)),
             Self::Drain(target) => maintenance::drain(&scenario.fleet, roles.pick(target)),
             Self::ChangeAddress(target) => maintenance::change_address(scenario, roles.pick(target)),
             Self::Replace(target) => maintenance::replace(scenario, roles.pick(target)),
@@ -133,6 +165,7 @@ impl Operation {
             Self::PowerCut(target) => faults::power_cut(scenario, roles.pick(target)),
             Self::Blackout => faults::blackout(scenario),
             Self::FillDisk(target) => faults::fill_disk(&scenario.fleet, roles.pick(target)),
+            Self::StallLeaderDisk => faults::stall_disk(scenario, roles.pick(Target::Leader)),
             Self::Destroy(target) => faults::destroy(scenario, roles.pick(target)),
         }
     }

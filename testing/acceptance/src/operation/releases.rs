@@ -1,7 +1,8 @@
-//! The tasks of a developer, by docs/push.md and docs/rollouts.md. None may fail a request.
+//! The tasks of a developer, by docs/push.md and docs/rollouts.md.
 
 use super::{Disruption, Expected};
 use crate::Scenario;
+use crate::status::JobHistory;
 
 pub(super) fn release(Scenario { app, fleet, .. }: &mut Scenario) -> Expected {
     app.push_release(fleet);
@@ -13,6 +14,12 @@ pub(super) fn crashing_release(Scenario { app, fleet, .. }: &mut Scenario) -> Ex
     rollout()
 }
 
+pub(super) fn late_crash(Scenario { app, fleet, .. }: &mut Scenario) -> Expected {
+    let damage = "echo 'import os, threading; threading.Timer(8, os._exit, [7]).start()' >> web/release.py";
+    app.push_broken_release(fleet, damage, "exited with status 7");
+    Disruption::AllRequests.with_event("rollout", "service shop/web")
+}
+
 pub(super) fn failing_migration(Scenario { app, fleet, .. }: &mut Scenario) -> Expected {
     app.push_broken_release(fleet, "echo 'DROP TABLE nowhere;' >> web/schema.sql", r#""nowhere" does not exist"#);
     Disruption::None.with_event("job", "job shop/migrate")
@@ -22,7 +29,13 @@ pub(super) fn rollback(Scenario { app, fleet, .. }: &mut Scenario) -> Expected {
     let previous = app.release;
     app.push_release(fleet);
     let endpoint = fleet.addresses()[0];
+    let last_migration = || {
+        let JobHistory { runs } = fleet.operator().query("job history shop/migrate").unwrap();
+        runs.iter().map(|run| run.asked).max()
+    };
+    let before = last_migration();
     fleet.operator().run(&format!("ssh -p 7722 git@{endpoint} rollback shop; git -C shop reset --hard HEAD~"));
+    assert_eq!(last_migration(), before, "the rollback has run an old migration");
     app.release = previous;
     rollout()
 }

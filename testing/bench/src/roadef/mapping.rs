@@ -95,6 +95,7 @@ fn demand(instance: &Instance, process: &super::instance::Process, index: u32) -
         ties: Default::default(),
         survives_loss: false,
         beside: false,
+        optional: false,
         had_reservation: false,
     }
 }

@@ -179,6 +179,7 @@ impl SimulatedProcess {
             restarts: 0,
             message: None,
             memory_kills: 0,
+            crash_loop: false,
             exit: None,
         }
     }

@@ -303,6 +303,7 @@ impl Agent {
             restarts: 0,
             message: None,
             memory_kills: 0,
+            crash_loop: false,
             exit: None,
         });
         let capacity = Capacity { cpu: Cpu::from_millis(16_000), memory: Bytes::new(64 << 30), ports: None };

@@ -40,10 +40,12 @@ fn left(availability: &Availability, before: &State, after: &State, service: &Se
     })
 }
 
-/// True if a replica was moved away from a draining node.
+/// True if a replica was moved away from a draining node, and not by a failover.
 fn has_left(after: &State, replica: &ReplicaId, from: &Name) -> bool {
     let is_moved = after.placed.get(replica).is_some_and(|now| now.node != *from);
-    is_moved && after.nodes.get(from).is_some_and(|node| node.draining && !node.lost)
+    is_moved
+        && !after.unreachable.contains_key(from)
+        && after.nodes.get(from).is_some_and(|node| node.draining && !node.lost)
 }
 
 /// Returns the number of replicas that must keep serving while a node is drained.

@@ -34,7 +34,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         if let Some(port) = taken.values().find(|port| !ports.insert((node, **port))) {
             return Err(format!("port {port} of {node} is taken twice, once by {replica}"));
         }
-        if state.ties.get(replica).is_some_and(|tie| tie != node) {
+        if state.pinned_to(replica).is_some_and(|pin| pin != node) {
             return Err(format!("{replica} is on {node}, and its volumes are not"));
         }
         let Some(service) = spec.services.get(&replica.service) else { continue };

@@ -1,5 +1,6 @@
 //! Tests the agent's decisions in virtual time.
 
+mod checks;
 mod held;
 mod invariants;
 mod once;
@@ -9,10 +10,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
-use icefield_plan::{NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, ReplicaId};
+use icefield_plan::{Epoch, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
 
-use super::{Action, CheckResult, Event, Incarnation, InitialState, Moment, NodeState, NodeTarget, Timings, decide};
+use super::{
+    Action, CheckKind, CheckResult, Event, Incarnation, InitialState, Moment, NodeState, NodeTarget, Timings, decide,
+};
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
@@ -47,6 +50,7 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
         replicas: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
+        recovering: false,
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
         mesh: None,
@@ -62,8 +66,7 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
             PlannedReplica {
                 revision,
                 ports: BTreeMap::new(),
-                volumes: None,
-                folder: None,
+                volumes: BTreeMap::new(),
                 restart: 0,
                 uses: BTreeMap::new(),
                 size: None,
@@ -134,7 +137,8 @@ fn words(action: &Action) -> String {
         Action::Start { id, .. } => format!("start {id}"),
         Action::Stop { id } => format!("stop {id}"),
         Action::Kill { id } => format!("kill {id}"),
-        Action::Probe { id, .. } => format!("probe {id}"),
+        Action::Probe { id, kind: CheckKind::Readiness, .. } => format!("probe {id}"),
+        Action::Probe { id, kind: CheckKind::Liveness, .. } => format!("probe liveness {id}"),
         Action::Remove { id } => format!("remove {id}"),
     }
 }
@@ -148,11 +152,11 @@ fn ended(how: &str) -> Event {
 }
 
 fn good() -> Event {
-    Event::Checked { result: CheckResult::Passed, health: health() }
+    Event::Checked { kind: CheckKind::Readiness, result: CheckResult::Passed, health: health() }
 }
 
 fn bad(why: &str) -> Event {
-    Event::Checked { result: CheckResult::Failed(why.into()), health: health() }
+    Event::Checked { kind: CheckKind::Readiness, result: CheckResult::Failed(why.into()), health: health() }
 }
 
 fn found_running(unit: &Unit, was_healthy: bool) -> InitialState {
@@ -174,8 +178,7 @@ fn incarnation(unit: &Unit) -> Incarnation {
         revision: unit.revision(),
         ports: BTreeMap::new(),
         address: "10.0.0.1".into(),
-        volumes: None,
-        folder: None,
+        volumes: BTreeMap::new(),
         restart: 0,
     }
 }
@@ -183,7 +186,9 @@ fn incarnation(unit: &Unit) -> Incarnation {
 #[test]
 fn a_good_check_needs_no_decision_only_after_another_good_one() {
     let (mut world, id) = (World::new(plan(&[("web/0", &unit(1, Some(health())))])), "web/0".parse().unwrap());
-    let pass_again = |world: &mut World| world.state.pass_again(&id, &health(), world.now).map(|next| next.as_millis());
+    let pass_again = |world: &mut World| {
+        world.state.pass_again(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
+    };
     world.act();
     world.on_event("web/0", started());
     assert_eq!((world.act(), pass_again(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
@@ -203,6 +208,7 @@ fn a_run_of_an_earlier_agent_goes_on_with_the_volumes_that_it_has() {
     let earlier: Incarnation = serde_json::from_str(&text).unwrap();
     let mut plan = plan(&[("db/0", &unit)]);
     assert!(earlier.is_of(&plan, &plan.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
-    plan.replicas.values_mut().for_each(|replica| replica.volumes = Some(name("bank")));
+    let volume = PlannedVolume { id: VolumeId::derive(&0), epoch: Epoch::FIRST, preparation: None };
+    plan.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
     assert!(!earlier.is_of(&plan, &plan.replicas[&"db/0".parse::<ReplicaId>().unwrap()]), "those are another one's");
 }

@@ -3,7 +3,7 @@ use super::*;
 const NOTHING: [&str; 0] = [];
 
 /// Returns a node on which `web/0` has started at time 0.
-fn up(unit: &Unit) -> World {
+pub(super) fn up(unit: &Unit) -> World {
     let mut world = World::new(plan(&[("web/0", unit)]));
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
@@ -30,7 +30,7 @@ fn a_crash_loop_pauses_longer_and_longer() {
         world.on_event("web/0", started());
     }
     assert_eq!(starts, [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 30_000, 30_000, 30_000]);
-    assert_eq!(world.report(), "running 12: started anew after: exited with status 1");
+    assert_eq!(world.report(), "running 12: restarted after: exited with status 1");
 }
 
 #[test]
@@ -64,26 +64,6 @@ fn what_is_never_restarted_is_not_by_the_next_agent_either() {
     );
     assert_eq!((world.act(), world.due()), (vec![], None));
     assert!(world.report().ends_with("while no agent was there; it is never restarted"), "{}", world.report());
-}
-
-#[test]
-fn a_failed_check_after_a_long_time_is_the_first_failure_again() {
-    let patient =
-        Unit { restart: RestartPolicy { attempts: Some(1), ..Default::default() }, ..unit(1, Some(health())) };
-    let mut world = up(&patient);
-    for _ in 0..5 {
-        assert_eq!(world.act(), ["probe web/0"]);
-        world.on_event("web/0", good());
-        for _ in 0..3 {
-            world.now = Duration::from_millis(u64::try_from(world.due().unwrap()).unwrap());
-            assert_eq!(world.act(), ["probe web/0"]);
-            world.on_event("web/0", bad("500"));
-        }
-        assert_eq!(world.act(), ["stop web/0"]);
-        world.on_event("web/0", ended("killed by SIGTERM"));
-        assert_eq!(world.act(), ["start web/0"], "at once");
-        world.on_event("web/0", started());
-    }
 }
 
 #[test]
@@ -138,42 +118,6 @@ fn a_late_answer_does_not_shift_the_interval() {
     world.now = Duration::from_millis(2_500);
     world.on_event("web/0", good());
     assert_eq!(world.act(), ["probe web/0"], "overdue");
-}
-
-#[test]
-fn some_bad_answers_are_no_illness_and_many_are() {
-    let mut world = up(&unit(1, Some(health())));
-    world.act();
-    world.on_event("web/0", good());
-    for (round, answer) in [bad("500"), bad("500"), good(), bad("500"), bad("500")].into_iter().enumerate() {
-        assert_eq!(world.at((round as u64 + 1) * 1_000), ["probe web/0"]);
-        world.on_event("web/0", answer);
-        assert!(world.report().starts_with("healthy 0"), "{round}");
-    }
-    assert_eq!(world.at(6_000), ["probe web/0"]);
-    world.on_event("web/0", bad("500"));
-    assert_eq!(world.report(), "unhealthy 0: 500");
-    assert_eq!(world.act(), ["stop web/0"]);
-    assert_eq!(world.report(), "unhealthy 0: unhealthy: 500, 3 times in a row");
-    world.on_event("web/0", ended("killed by SIGTERM"));
-    assert_eq!(world.act(), ["start web/0"]);
-    world.on_event("web/0", started());
-    assert_eq!(world.report(), "running 1: started anew after: unhealthy: 500, 3 times in a row");
-}
-
-#[test]
-fn what_never_answers_well_is_given_its_grace() {
-    let mut world = up(&unit(1, Some(health())));
-    world.act();
-    world.now = Duration::from_millis(9_900);
-    world.on_event("web/0", bad("refused"));
-    assert!(world.report().starts_with("running 0"), "however many they were");
-    world.act();
-    world.now = Duration::from_millis(10_000);
-    world.on_event("web/0", bad("refused"));
-    assert_eq!(world.act(), ["stop web/0"]);
-    world.on_event("web/0", ended("killed by SIGTERM"));
-    assert_eq!(world.report(), "failed 1: not healthy within 10s: refused");
 }
 
 #[test]

@@ -164,14 +164,13 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, NotStarted> {
 fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
     let bind = |from: &Path, to: &str, how: &str| format!("--volume={}:{to}:{how}", from.display());
     let mut options = Vec::new();
-    for volume in launch.unit.volumes.keys() {
-        let folder = launch.volumes.join(volume.as_str());
+    for (volume, directory) in launch.volumes {
         // `U` gives a new volume to the container's user. Later, the program decides who owns what.
-        let is_new = fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_none());
+        let is_new = fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
         let is_on_node = launch.unit.volumes[volume].source.is_host();
         let how = if is_new && is_on_node { "rw,nosuid,nodev,U" } else { "rw,nosuid,nodev" };
         let usual = format!("{VOLUMES}/{volume}");
-        options.extend((!container.mounts.contains_key(&usual)).then(|| bind(&folder, &usual, how)));
+        options.extend((!container.mounts.contains_key(&usual)).then(|| bind(directory, &usual, how)));
     }
     for (target, mount) in &container.mounts {
         options.push(match mount {
@@ -181,7 +180,7 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
             {
                 return Err(NotStarted::for_good("cannot mount /etc as a whole; mount a folder in it, or use files"));
             }
-            ContainerMount::Volume { volume } => bind(&launch.volumes.join(volume.as_str()), target, "rw,nosuid,nodev"),
+            ContainerMount::Volume { volume } => bind(launch.volume(volume)?, target, "rw,nosuid,nodev"),
             ContainerMount::Package { package } => {
                 let folder = package_folder(host, package).map_err(NotStarted::for_good)?;
                 let inner = container.mounts.keys().chain(&container.tmpfs).chain(launch.unit.files.keys());

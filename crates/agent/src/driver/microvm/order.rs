@@ -135,7 +135,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
     for (name, volume) in &unit.volumes {
         let target = format!("{VOLUMES}/{name}");
         disks.push(GuestDisk { device: device(hardware.disks.len()), target, is_volume: true });
-        hardware.disks.push(Disk::Volume(launch.volumes.join(name.as_str()), volume.size.unwrap_or(VOLUME_SIZE)));
+        hardware.disks.push(Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VOLUME_SIZE)));
     }
     let (program, ready) = match &unit.run {
         Run::Container(container) => (Some(program(host, launch, container)?), None),
@@ -200,8 +200,8 @@ fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Res
         _ => None,
     });
     let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
-    let surroundings =
-        Surroundings::new(unit, launch.variables, VOLUMES.as_ref(), false).map_err(NotStarted::for_good)?;
+    let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES}/{key}")))).collect();
+    let surroundings = Surroundings::new(unit, launch.variables, &paths, false).map_err(NotStarted::for_good)?;
     Ok(GuestProgram {
         arguments: image.arguments(launch, container)?,
         stop: unit.stop.unwrap_or(Stop { signal: image.stop_signal(), to: StopTarget::Main }),

@@ -99,7 +99,7 @@ async fn a_program_writes_only_to_its_own_folders() {
     }
 
     // Another start finds nothing of the first.
-    fs::remove_file(fixture.data().join("volumes/web-0/data/result")).unwrap();
+    fs::remove_file(fixture.volume("web/0").join("data/result")).unwrap();
     signal(first, "KILL");
     assert_eq!(result(&fixture, "web/0").await, "0\nstreams\nend\n");
     fixture.report("web/0", |report| report.state == ReplicaState::Healthy && report.pid != Some(first)).await;

@@ -45,7 +45,7 @@ pub(crate) fn with_volume(script: &str) -> Unit {
 
 /// Returns the text that a replica has written to the file `result` in its volume.
 pub(crate) async fn result(fixture: &Fixture, replica: &str) -> String {
-    let file = fixture.data().join("volumes").join(replica.replace('/', "-")).join("data/result");
+    let file = fixture.volume(replica).join("data/result");
     until("the result", || fs::read_to_string(&file).is_ok_and(|text| text.ends_with("end\n"))).await;
     fs::read_to_string(file).unwrap()
 }
@@ -99,6 +99,7 @@ async fn a_service_can_do_nothing_to_others() {
     let bank = fixture.healthy("bank/0").await;
     result(&fixture, "bank/0").await;
     let data = fixture.data().display().to_string();
+    let volume = fixture.volume("bank/0").display().to_string();
     // Each of these must fail. The script writes down the numbers of those that succeed.
     let tries = [
         format!("cat /proc/{bank}/environ"),
@@ -113,10 +114,10 @@ async fn a_service_can_do_nothing_to_others() {
         format!("cat {data}/users.json"),
         format!("cat {data}/replicas/bank-0/log"),
         format!("cat {data}/replicas/spy-0/run.json"),
-        format!("ls {data}/volumes/bank-0"),
-        format!("cat {data}/volumes/bank-0/data/result"),
+        format!("ls {volume}"),
+        format!("cat {volume}/data/result"),
         format!("flock -n {data}/agent.lock true"),
-        format!("flock -n {data}/volumes/bank-0.lock true"),
+        format!("flock -n {volume}/lock true"),
         "touch \"$(dirname \"$VOLUME_DATA\")/x\"".into(),
     ];
     let script: String = tries
@@ -131,14 +132,14 @@ async fn a_service_can_do_nothing_to_others() {
     assert_eq!(result(&fixture, "spy/0").await, "end\n", "these succeeded, by number: {tries:#?}");
 
     // The next agent gives both services the same users as before.
-    let owner = |replica: &str| fs::metadata(fixture.data().join(format!("volumes/{replica}/data"))).unwrap().uid();
-    let before = (owner("bank-0"), owner("spy-0"));
+    let owner = |replica: &str| fs::metadata(fixture.volume(replica).join("data")).unwrap().uid();
+    let before = (owner("bank/0"), owner("spy/0"));
     assert!(before.0 != before.1 && before.0 > 65_535 && before.1 > 65_535, "{before:?}");
     fixture.shut_down(Shutdown::Stop).await;
     fixture.start_with(config(&fixture, &[])).await;
     fixture.healthy("spy/0").await;
-    let owner = |replica: &str| fs::metadata(fixture.data().join(format!("volumes/{replica}/data"))).unwrap().uid();
-    assert_eq!((owner("bank-0"), owner("spy-0")), before);
+    let owner = |replica: &str| fs::metadata(fixture.volume(replica).join("data")).unwrap().uid();
+    assert_eq!((owner("bank/0"), owner("spy/0")), before);
 }
 
 async fn the_variables_of_a_service_reach_no_process_of_root() {
@@ -174,7 +175,7 @@ async fn volumes_of_root_pass_to_the_services_own_user() {
     assert_eq!(fixture.healthy("db/0").await, old_process, "a new agent restarts nothing");
     fixture.want(2, &[("db/0", &with_volume("cat \"$VOLUME_DATA/sub/file\" >> \"$VOLUME_DATA/sub/copy\" || exit 7"))]);
     fixture.report("db/0", |report| report.state == ReplicaState::Healthy && report.pid != Some(old_process)).await;
-    let copy = fixture.data().join("volumes/db-0/data/sub/copy");
+    let copy = fixture.volume("db/0").join("data/sub/copy");
     until("the copy", || fs::read_to_string(&copy).is_ok_and(|text| text == "kept\n")).await;
 }
 

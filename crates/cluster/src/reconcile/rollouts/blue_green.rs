@@ -11,7 +11,10 @@ impl RolloutView<'_> {
         if rollout.phase == RolloutPhase::Switched {
             return None;
         }
-        let useless = self.useless();
+        let mut useless = self.useless();
+        // The stand-in of an interrupted restart would get the new revision, and serve before the switch.
+        useless
+            .extend(self.surge.iter().filter(|replica| replica.assignment.is_none()).map(|replica| replica.id.index));
         if !useless.is_empty() {
             return Some(RolloutStep::Drop { indexes: useless });
         }

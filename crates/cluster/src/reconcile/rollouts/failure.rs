@@ -20,9 +20,20 @@ impl RolloutView<'_> {
         let needs_more = self.service.update.requires_surge();
         let beside = || {
             let mut beside = self.surge.iter().chain(&self.green);
-            beside.find_map(|replica| self.failure_of(replica, true, needs_more))
+            beside.find_map(|replica| Some(self.failure_of(replica, true, needs_more)? + self.overlap_hint(replica)))
         };
         own.or_else(beside)
+    }
+
+    /// Returns a hint if `extra` may have failed only because the old replica on its node listens on an undeclared port.
+    fn overlap_hint(&self, extra: &ReplicaView<'_>) -> &'static str {
+        let node = |replica: &ReplicaView<'_>| replica.assignment.map(|assignment| assignment.node.clone());
+        let shares_node = self.own.iter().any(|replica| node(replica) == node(extra));
+        if self.optional_surge().is_some() && self.service.unit.ports.is_empty() && shares_node {
+            "; it ran beside the old replica, so if it listens on a fixed port, declare that in `ports`"
+        } else {
+            ""
+        }
     }
 
     /// Returns the reason for which `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
@@ -72,7 +83,13 @@ impl RolloutView<'_> {
             return (!missing).then(|| format!("{} fits on no node", replica.id));
         };
         let what = match replica.report {
-            None => "its agent has not taken it up".to_owned(),
+            // The agent keeps the old process while it cannot start the new one, and says why.
+            None => {
+                match self.seen.report(assignment.node.as_str(), &replica.id).and_then(|old| old.message.as_ref()) {
+                    Some(message) => format!("its agent has not started it: {message}"),
+                    None => "its agent has not taken it up".to_owned(),
+                }
+            }
             Some(_) if replica.serves() => "healthy, but not for long enough".to_owned(),
             Some(report) => match &report.message {
                 Some(message) => format!("{}: {message}", report.state),

@@ -1,6 +1,6 @@
 use icefield_api::{RolloutPhase, RolloutState};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Millis, ReplicaIndex, Service, ServiceName, Strategy, Timestamp, Wait};
+use icefield_spec::{Millis, Service, ServiceName, Strategy, Timestamp, Unit, Update, Wait};
 
 use crate::State;
 use crate::observe::Observations;
@@ -14,7 +14,8 @@ use crate::state::ServiceRecord;
 /// run elsewhere.
 ///
 /// The rules: a replica that serves is taken down only if no more than `max_unavailable` are then down. One that does
-/// not serve can be replaced at once. A new replica counts as serving after it was healthy for long enough. Replicas on
+/// not serve can be replaced at once. A new replica counts as serving after it was healthy for long enough, and the first
+/// one of a new revision needs longer than the others. Replicas on
 /// a silent node count neither as serving nor as failed, because the node is to blame.
 pub(super) struct RolloutView<'a> {
     pub(super) state: &'a State,
@@ -29,7 +30,20 @@ pub(super) struct RolloutView<'a> {
     pub(super) surge: Vec<ReplicaView<'a>>,
     /// The new replicas of a blue/green rollout, which are to replace them.
     pub(super) green: Vec<ReplicaView<'a>>,
+    /// The time for which a new replica must be healthy at this point.
+    pub(super) healthy_for: Millis,
     pub(super) now: Timestamp,
+}
+
+/// The state of an extra replica that a rollout can do without.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OptionalSurge<'a> {
+    /// It has a node, or has yet to look for one.
+    Possible,
+    /// It fits nowhere, but may once the rollout of this service has ended.
+    WaitsFor(&'a ServiceName),
+    /// It fits nowhere, so replicas are replaced in place.
+    NoRoom,
 }
 
 impl<'a> RolloutView<'a> {
@@ -46,13 +60,23 @@ impl<'a> RolloutView<'a> {
         if record.rollout.is_over() {
             return None;
         }
-        let healthy_for = service.update.healthy_for;
-        let replica =
-            |index: ReplicaIndex| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
-        let own = wanted.own(name, service, record).into_iter().map(replica).collect();
-        let surge = record.rollout.surge.iter().copied().map(replica).collect();
-        let green = record.rollout.green.iter().copied().map(replica).collect();
-        Some(Self { state, seen, wanted, name, service, record, own, surge, green, now })
+        let view = |healthy_for| {
+            let replica = |index| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
+            let own = wanted.own(name, service, record).into_iter().map(replica).collect();
+            let surge = record.rollout.surge.iter().copied().map(replica).collect();
+            let green = record.rollout.green.iter().copied().map(replica).collect();
+            Self { state, seen, wanted, name, service, record, own, surge, green, healthy_for, now }
+        };
+        let Update { healthy_for, first_healthy_for, .. } = service.update;
+        // A rollback and a restart lead to a revision that has worked.
+        let is_untried = record.rollout.state != RolloutState::RollingBack && record.good != Some(record.target);
+        if is_untried && first_healthy_for > healthy_for {
+            let strict = view(first_healthy_for);
+            if !strict.own.iter().chain(&strict.surge).chain(&strict.green).any(|replica| strict.is_proven(replica)) {
+                return Some(strict);
+            }
+        }
+        Some(view(healthy_for))
     }
 
     /// Returns the number of the service's own replicas.
@@ -90,8 +114,55 @@ impl<'a> RolloutView<'a> {
         // A replica that is to get the target revision and still has the old one is about to be taken down.
         let own = self.own.iter().filter(|replica| self.is_new(replica) || !self.is_advanced(replica));
         let serving = own.chain(&self.surge).filter(|replica| self.serves(replica)).count();
-        let least = self.own.len().saturating_sub(self.service.update.unavailable() as usize);
+        let least = self.own.len().saturating_sub(self.max_unavailable());
         i64::try_from(serving).unwrap_or(i64::MAX) - i64::try_from(least).unwrap_or(i64::MAX)
+    }
+
+    /// Returns the number of replicas that may be down.
+    fn max_unavailable(&self) -> usize {
+        match self.optional_surge() {
+            Some(OptionalSurge::Possible | OptionalSurge::WaitsFor(_)) => 0,
+            Some(OptionalSurge::NoRoom) | None => self.service.update.unavailable() as usize,
+        }
+    }
+
+    /// Returns the state of the extra replica that starts first by default; `None` if the service gets none.
+    pub(super) fn optional_surge(&self) -> Option<OptionalSurge<'a>> {
+        if !self.prefers_surge() {
+            return None;
+        }
+        if self.surge.iter().all(|replica| replica.health != ReplicaHealth::Nowhere) {
+            return Some(OptionalSurge::Possible);
+        }
+        // The other rollout's room may be of no use to this service, and a large cluster may never be without a rollout.
+        if self.has_passed(self.service.update.deadline) {
+            return Some(OptionalSurge::NoRoom);
+        }
+        Some(self.rollout_that_holds_room().map_or(OptionalSurge::NoRoom, OptionalSurge::WaitsFor))
+    }
+
+    /// Returns another service whose rollout has placed extra replicas, and will remove them without anybody's help.
+    fn rollout_that_holds_room(&self) -> Option<&'a ServiceName> {
+        let placement = self.state.placed.placement();
+        let holds_room = |(name, record): &(&ServiceName, &ServiceRecord)| {
+            let is_placed = |index| placement.get(&ReplicaId::new((*name).clone(), index)).is_some();
+            *name != self.name
+                && record.rollout.is_under_way()
+                && !record.rollout.rests()
+                && record.rollout.beside().any(is_placed)
+        };
+        self.state.services.iter().find(holds_room).map(|(name, _)| name)
+    }
+
+    /// Returns true if an extra replica starts before any is taken down, provided that there is room. The old revisions count too:
+    /// a replica that is giving up its volume or its fixed port still has it.
+    fn prefers_surge(&self) -> bool {
+        let may_overlap = |unit: &Unit| unit.is_stateless() && unit.ports.values().all(|port| port.number().is_none());
+        let mut assigned = self.own.iter().filter_map(|replica| self.record.units.get(&replica.assignment?.revision));
+        self.service.update.prefer_surge
+            && self.service.is_stateless()
+            && may_overlap(&self.service.unit)
+            && assigned.all(|planned| may_overlap(&planned.unit))
     }
 
     pub(super) fn is_going_back(&self) -> bool {
@@ -110,7 +181,7 @@ impl<'a> RolloutView<'a> {
         match self.service.update.kind {
             // A restart only needs one replica that stands in for those that are being restarted.
             Strategy::BlueGreen { .. } if self.record.rollout.restart.is_some() => 1,
-            _ => self.service.update.max_surge as usize,
+            _ => self.service.update.max_surge.max(self.prefers_surge().into()) as usize,
         }
     }
 

@@ -1,7 +1,7 @@
 use icefield_api::{ReplicaState, RolloutPhase};
 use icefield_spec::{Service, ServiceName, Wait};
 
-use super::view::RolloutView;
+use super::view::{OptionalSurge, RolloutView};
 use crate::State;
 use crate::observe::Observations;
 use crate::reconcile::desired_replicas::DesiredReplicas;
@@ -43,7 +43,22 @@ impl RolloutView<'_> {
             }
             RolloutPhase::Trial | RolloutPhase::Rolling => {}
         }
-        let all = || self.green.iter().chain(&self.own).chain(&self.surge);
+        match self.optional_surge() {
+            Some(OptionalSurge::WaitsFor(other)) => {
+                Some(format!("waits for room for an extra replica, until the rollout of {other} has ended"))
+            }
+            // Before its first step, room may have become free since the last placement.
+            Some(OptionalSurge::NoRoom) if !rollout.advanced.is_empty() => {
+                let waits = self.awaited_replica(&[]).map(|waits| format!("; {waits}")).unwrap_or_default();
+                Some(format!("replaces replicas in place, because an extra one fits on no node{waits}"))
+            }
+            Some(OptionalSurge::Possible | OptionalSurge::NoRoom) | None => self.awaited_replica(&self.surge),
+        }
+    }
+
+    /// Says which replica the rollout waits for. Of the extra replicas that serve, only those in `surge` count.
+    fn awaited_replica(&self, surge: &[ReplicaView<'_>]) -> Option<String> {
+        let all = || self.green.iter().chain(&self.own).chain(surge);
         // A replica that certainly does not serve is a better answer than one without a recent report.
         let is_down =
             |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Nowhere);
@@ -52,7 +67,6 @@ impl RolloutView<'_> {
             return Some(format!("waits for {} ({last})", waiting.id));
         }
         let healthy = all().find(|replica| replica.health == ReplicaHealth::Healthy)?;
-        let time = self.service.update.healthy_for;
-        Some(format!("waits for {} to have been healthy for {time}", healthy.id))
+        Some(format!("waits for {} to have been healthy for {}", healthy.id, self.healthy_for))
     }
 }

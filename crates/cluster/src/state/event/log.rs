@@ -130,8 +130,8 @@ mod tests {
     fn a_command_with_many_events_keeps_the_first_and_counts_the_others() {
         let mut state = State::default();
         let mut events = EventBatch::new(time(5));
-        for volumes in 0..1_000 {
-            events.add(EventDetails::Volume(VolumeEvent::Forgotten { volumes }));
+        for _ in 0..1_000 {
+            events.add(EventDetails::Volume(VolumeEvent::Recovered));
         }
         state.log_all(events);
         assert_eq!(state.events.len(), 21);

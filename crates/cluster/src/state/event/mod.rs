@@ -33,7 +33,7 @@ pub use self::spec::SpecEvent;
 pub use self::system::SystemEvent;
 pub use self::trouble::TroubleEvent;
 pub use self::trust::TrustEvent;
-pub use self::volume::{UntieReason, VolumeEvent};
+pub use self::volume::VolumeEvent;
 use super::RolloutSubject;
 
 /// An event as the state keeps it.
@@ -88,7 +88,7 @@ pub enum EventDetails {
         /// The event.
         event: PlacementEvent,
     },
-    /// Volumes were left behind, found again or removed.
+    /// Volumes have changed.
     Volume(VolumeEvent),
     /// A rebalancing started or ended.
     Rebalance(RebalanceEvent),

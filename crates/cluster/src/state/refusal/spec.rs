@@ -2,7 +2,7 @@ use icefield_api::ErrorCode;
 use icefield_spec::{Name, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use crate::state::MissingSecret;
+use crate::state::{MissingSecret, VolumeSpecError};
 
 /// The reason for which a spec, or a service's number of replicas, is not put in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -27,6 +27,9 @@ pub enum SpecRefusal {
     /// The spec names secrets that do not exist.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     MissingSecrets(Vec<MissingSecret>),
+    /// A replica or job would lose its data.
+    #[error(transparent)]
+    Volumes(VolumeSpecError),
     /// A daemon has no number of replicas that could be set.
     #[error("{service} is a daemon: it runs once on every node that it fits on")]
     ScaledDaemon {
@@ -50,7 +53,9 @@ impl SpecRefusal {
             Self::DuplicateName(_) => ErrorCode::InvalidSpec,
             Self::MissingSecrets(_) => ErrorCode::UnknownSecret,
             Self::ScaledDaemon { .. } => ErrorCode::Unsupported,
-            Self::OtherCluster { .. } | Self::NoFleet | Self::NotScaled { .. } => ErrorCode::Conflict,
+            Self::OtherCluster { .. } | Self::NoFleet | Self::NotScaled { .. } | Self::Volumes(_) => {
+                ErrorCode::Conflict
+            }
         }
     }
 }

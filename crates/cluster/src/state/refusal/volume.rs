@@ -1,101 +1,73 @@
-use icefield_api::VolumeOwner;
-use icefield_spec::Name;
+use icefield_api::{VolumeFault, VolumeOwner};
+use icefield_plan::VolumeId;
+use icefield_spec::{Name, ServiceName};
 use serde::{Deserialize, Serialize};
 
-/// The reason for which volumes are not released, used again or removed.
+/// The reason why a command on volumes is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
 pub enum VolumeRefusal {
-    /// A daemon has a replica on every node, so its volumes cannot go elsewhere.
-    #[error("{} runs on each of its nodes, so {owner} cannot start elsewhere", .owner.service)]
-    Daemon {
-        /// The owner.
-        owner: VolumeOwner,
-    },
-    /// The owner has no volumes on any node.
-    #[error("{owner} is tied to no node by its volumes")]
-    NotTied {
-        /// The owner.
-        owner: VolumeOwner,
-    },
-    /// The owner is running with its volumes.
-    #[error("{owner} runs on {node}; drain {node} first if it is to leave")]
-    Running {
-        /// The owner.
-        owner: VolumeOwner,
-        /// The node.
-        node: Name,
-    },
-    /// The volumes are in use.
-    #[error("{owner} uses its volumes on {node}; only volumes of what is no longer declared can be removed")]
-    InUse {
-        /// The owner.
-        owner: VolumeOwner,
-        /// The node.
-        node: Name,
-    },
-    /// The owner has left no volumes on this node.
-    #[error("{owner} has left no volumes on {node}")]
-    NotLeft {
-        /// The owner.
-        owner: VolumeOwner,
-        /// The node.
-        node: Name,
-    },
-    /// The volumes belong to a job, whose runs share them.
+    #[error("{} runs on each of its nodes, so the volumes of {owner} cannot move", .owner.service)]
+    Daemon { owner: VolumeOwner },
+    #[error("{owner} has no volumes on a node's disk; `icefield volume list` shows all")]
+    NoVolumes { owner: VolumeOwner },
+    #[error("{service} has no volume {key:?} on a node's disk; `icefield volume list` shows all")]
+    NoSuchKey { service: ServiceName, key: Name },
+    #[error("{owner} runs on {node}; drain {node} first, or {}", stop_first(.owner))]
+    InService { owner: VolumeOwner, node: Name },
+    #[error("{owner} uses its volumes on {node}; only orphaned volumes can be removed")]
+    InUse { owner: VolumeOwner, node: Name },
+    #[error("{owner} has no such volumes on {node}; `icefield volume list` shows all")]
+    NotThere { owner: VolumeOwner, node: Name },
+    #[error("{owner} has several volumes {key:?} on {node}; choose one with --id: {}", list(.ids))]
+    Ambiguous { owner: VolumeOwner, node: Name, key: Name, ids: Vec<VolumeId> },
+    #[error(
+        "{service} does not declare the volume {key:?}, and would start without it; deploy a file that does, or allow that with \
+         `icefield volume detach {service} {key}`",
+        service = .owner.service
+    )]
+    Undeclared { owner: VolumeOwner, key: Name },
+    #[error(
+        "{node} lacks the volume {key:?} of {owner}, which would start empty; `icefield volume detach {} {key}` allows that",
+        .owner.service
+    )]
+    Incomplete { owner: VolumeOwner, node: Name, key: Name },
+    #[error(
+        "{newer} has a newer copy of the volumes of {owner} than {node}; --allow-outdated gives up what was written there"
+    )]
+    Outdated { owner: VolumeOwner, node: Name, newer: Name },
+    #[error("a volume of {owner} is unavailable on {node}: {fault}")]
+    Faulty { owner: VolumeOwner, node: Name, fault: VolumeFault },
+    #[error("{owner} has data in two places; choose one first with `icefield volume use {owner} NODE`")]
+    Contested { owner: VolumeOwner },
     #[error("{owner} is a job, and only the volumes of replicas such as db/0 can move")]
-    OfJob {
-        /// The owner.
-        owner: VolumeOwner,
-    },
-    /// The volumes are moving to a node.
+    OfJob { owner: VolumeOwner },
     #[error("the volumes of {owner} are moving to {to}; `icefield volume cancel {owner}` stops that")]
-    Moving {
-        /// The owner.
-        owner: VolumeOwner,
-        /// The node.
-        to: Name,
-    },
-    /// The volumes are on this node already.
+    Moving { owner: VolumeOwner, to: Name },
     #[error("the volumes of {owner} are on {node} already")]
-    AlreadyThere {
-        /// The owner.
-        owner: VolumeOwner,
-        /// The node.
-        node: Name,
-    },
-    /// No such node is declared and has joined.
+    AlreadyThere { owner: VolumeOwner, node: Name },
     #[error("no node {node} is declared and has joined; `icefield node list` shows all")]
-    NoSuchNode {
-        /// The node.
-        node: Name,
-    },
-    /// The node is lost, so nothing can be copied from or to it.
+    NoSuchNode { node: Name },
     #[error("{node} is lost, so nothing can be copied from or to it")]
-    NodeLost {
-        /// The node.
-        node: Name,
-    },
-    /// The owner has left other volumes on the node.
-    #[error("{owner} has left older volumes on {node}; `icefield volume remove {owner} {node}` deletes them")]
-    LeftThere {
-        /// The owner.
-        owner: VolumeOwner,
-        /// The node.
-        node: Name,
-    },
-    /// The owner has other volumes, which it would lose.
-    #[error("{owner} has other volumes now; {}", first(.owner))]
-    HasOthers {
-        /// The owner.
-        owner: VolumeOwner,
-    },
+    NodeLost { node: Name },
+    #[error("{node} has an older copy of the volumes of {owner}; `icefield volume remove {owner} {node}` deletes it")]
+    CopyThere { owner: VolumeOwner, node: Name },
+    #[error("{owner} runs on other volumes now; {}", stop_first(.owner))]
+    HasOthers { owner: VolumeOwner },
+    #[error("the cluster is recovering from a restore; `icefield status` shows what must be resolved first")]
+    Recovering,
+    #[error("the cluster is not recovering from a restore")]
+    NotRecovering,
 }
 
-/// Says how to stop `owner` first.
-fn first(owner: &VolumeOwner) -> String {
+fn stop_first(owner: &VolumeOwner) -> String {
     match owner.index {
-        Some(_) => format!("`icefield scale {} 0` first", owner.service),
-        None => "apply a file without it first".into(),
+        Some(_) => format!("stop it with `icefield scale {} 0`", owner.service),
+        None => "wait for the end of its run".into(),
     }
+}
+
+fn list(ids: &[VolumeId]) -> String {
+    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

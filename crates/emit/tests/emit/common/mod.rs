@@ -158,7 +158,7 @@ pub(crate) fn emitted(target: Target) -> Tree {
 pub(crate) fn expected(plan: &NodePlan, id: &ReplicaId) -> (Vec<String>, BTreeMap<String, String>) {
     let replica = &plan.replicas[id];
     let unit = &plan.units[&replica.revision].unit;
-    let volumes = format!("/var/lib/icefield/volumes/{}-{}", id.service, id.index);
+    let volumes = unit.volume_paths(&format!("/var/lib/icefield/volumes/{}-{}", id.service, id.index));
     let files = format!("/etc/icefield/files/{}-{}", id.service, id.index);
     let credentials = format!("/run/credentials/icefield-{}@{}.service", id.service, id.index);
     let context = ReplicaContext {

@@ -2,7 +2,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use icefield_cache::SecretKey;
-use icefield_client::write_secret;
+use icefield_fs::write_private;
 
 use super::source::secret_key;
 use crate::command_error::CommandError;
@@ -40,7 +40,7 @@ pub(super) fn run(arguments: &KeyArgs) -> Result<u8, CommandError> {
                     .hint("move it away, or choose another file: who trusts the old key does not trust a new one"));
             }
             let key = SecretKey::generate(name).map_err(|error| CommandError::new(error.to_string()))?;
-            write_secret(out, format!("{}\n", key.reveal()).as_bytes())
+            write_private(out, format!("{}\n", key.reveal()).as_bytes())
                 .map_err(|error| CommandError::caused_by(format!("cannot write {}", out.display()), &error))?;
             key
         }

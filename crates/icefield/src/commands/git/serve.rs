@@ -80,15 +80,22 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
             // After an upgrade, systemd starts the new program.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
                 tokio::time::sleep(RELOAD).await;
-                if let (Some(keyring), Ok(identity)) = (&keyring, options.identity()) {
-                    keyring.update(|content| *content = identity);
-                }
             }
             tracing::info!("the program was replaced, so this process ends");
             Ok(0)
         };
+        // Also during the start, which needs the cluster: after a long time off, the server has yet to replace its certificate.
+        let reloading = async {
+            loop {
+                tokio::time::sleep(RELOAD).await;
+                if let (Some(keyring), Ok(identity)) = (&keyring, options.identity()) {
+                    keyring.update(|content| *content = identity);
+                }
+            }
+        };
         tokio::select! {
             ended = serving => ended,
+            never = reloading => never,
             _ = shutdown_signal() => Ok(0),
         }
     })

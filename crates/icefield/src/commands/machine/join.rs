@@ -46,7 +46,7 @@ pub(super) struct JoinArgs {
     /// The port of the agent's API; its cache has the next one. With 0, both are any free ones
     #[arg(long, default_value_t = AGENT_PORT, value_parser = clap::value_parser!(u16).range(..65_535))]
     port: u16,
-    /// Leave the machine's host name, network, SSH keys and clock alone
+    /// Leave the machine's host name, network, resolver, firewall, SSH keys and clock alone
     #[arg(long)]
     no_setup: bool,
     /// The folder with the machine's DMI data
@@ -86,6 +86,9 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     }
     let mut command = Command::new(crate::own_binary());
     command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
+    if boot.sets_up {
+        command.arg("--manage-host");
+    }
     if port != 0 {
         let [api, cache] = [port, port + 1].map(|port| SocketAddr::new(address, port).to_string());
         command.args(["--listen", &api]);

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use icefield_client::{Client, write_secret};
+use icefield_client::Client;
+use icefield_fs::write_private;
 use icefield_machine::install::SERVER_PORT;
 use icefield_machine::local::{Bridge, Detached, LocalMachine};
 use icefield_machine::seed::SeedFolder;
@@ -115,7 +116,7 @@ impl Site {
                 let servers = connect::server_urls(&cluster.server)?;
                 let record = SiteRecord { bridge: Bridge::create().map_err(no_network)?, servers };
                 DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-                write_secret(
+                write_private(
                     &folder.join("site.json"),
                     &serde_json::to_vec_pretty(&record).map_err(std::io::Error::from)?,
                 )?;

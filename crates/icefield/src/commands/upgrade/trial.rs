@@ -1,13 +1,14 @@
 //! The restart of some machines with another program, and the verdict on it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use icefield_api::{NodeState, ReplicaState, Servers, Status};
+use icefield_api::{NodeState, ReplicaState, ReplicaStatus, Servers, Status};
 use icefield_client::Client;
 use icefield_machine::install::Program;
-use icefield_spec::{Millis, Name, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
 use tokio::runtime::Runtime;
 
 use super::UpgradeArgs;
@@ -62,10 +63,10 @@ struct ClusterView {
 }
 
 /// The state of a node before its agent is restarted.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Default)]
 struct NodeBefore {
     started: Option<Timestamp>,
-    healthy: usize,
+    healthy: BTreeSet<(ServiceName, ReplicaIndex)>,
 }
 
 impl<'a> Trial<'a> {
@@ -138,7 +139,7 @@ impl<'a> Trial<'a> {
             .map(|(view, node)| view.before(node))
             .unwrap_or_default();
         if !is_strict {
-            before.healthy = 0;
+            before.healthy.clear();
         }
         change().map_err(TrialFailure::Shell)?;
         let processes = || machine.replacement.processes().map_err(TrialFailure::Shell);
@@ -152,7 +153,7 @@ impl<'a> Trial<'a> {
         for round in 1_u64.. {
             let since = Instant::now();
             std::thread::sleep(PAUSE);
-            match self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, before)) {
+            match self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, &before)) {
                 Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unwell(reason)),
                 // A broken program is noticed early, so that the old one is back before the node is lost.
                 Some(_) if round % 3 == 0 => check().map(|()| well_since = None)?,
@@ -168,16 +169,18 @@ impl<'a> Trial<'a> {
 impl ClusterView {
     fn before(&self, name: &Name) -> NodeBefore {
         let started = self.status.nodes.iter().find(|node| node.name == *name).and_then(|node| node.started);
-        NodeBefore { started, healthy: self.healthy_on(name) }
+        let is_healthy_here =
+            |replica: &ReplicaStatus| replica.node.as_ref() == Some(name) && replica.state == ReplicaState::Healthy;
+        let healthy = self.replicas().filter(|(_, replica)| is_healthy_here(replica));
+        NodeBefore { started, healthy: healthy.map(|(service, replica)| (service.clone(), replica.index)).collect() }
     }
 
-    fn healthy_on(&self, node: &Name) -> usize {
-        let replicas = self.status.services.iter().flat_map(|service| &service.replicas);
-        replicas.filter(|replica| replica.node.as_ref() == Some(node) && replica.state == ReplicaState::Healthy).count()
+    fn replicas(&self) -> impl Iterator<Item = (&ServiceName, &ReplicaStatus)> {
+        self.status.services.iter().flat_map(|service| service.replicas.iter().map(|replica| (&service.name, replica)))
     }
 
     /// Returns the reason why a machine does not do well; `None` if it does.
-    fn trouble(&self, machine: &Candidate, NodeBefore { started, healthy }: NodeBefore) -> Option<&'static str> {
+    fn trouble(&self, machine: &Candidate, NodeBefore { started, healthy }: &NodeBefore) -> Option<&'static str> {
         if let Some(name) = &machine.server
             && !self.servers.servers.iter().any(|server| server.name == *name && server.answers)
         {
@@ -185,10 +188,15 @@ impl ClusterView {
         }
         let name = machine.node.as_ref()?;
         let node = self.status.nodes.iter().find(|node| node.name == *name);
-        if node.is_none_or(|node| node.started == started || matches!(node.state, NodeState::Lost | NodeState::Suspect))
+        if node
+            .is_none_or(|node| node.started == *started || matches!(node.state, NodeState::Lost | NodeState::Suspect))
         {
             return Some("its agent does not report");
         }
-        (self.healthy_on(name) < healthy).then_some("its replicas are not healthy any more")
+        // If the restart is slow, replicas move to other nodes and stay there.
+        let mut own =
+            self.replicas().filter(|(service, replica)| healthy.contains(&((*service).clone(), replica.index)));
+        own.any(|(_, replica)| replica.state != ReplicaState::Healthy)
+            .then_some("its replicas are not healthy any more")
     }
 }

@@ -1,66 +1,13 @@
 //! Full disks: a single server becomes read-only and says so; one of three lets the others go on.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ErrorCode, StateVersion};
 use icefield_client::ClientError;
-use icefield_lab::require;
+use icefield_lab::SmallDisk;
 use icefield_raft::Timings;
 
 use crate::harness::{Group, request, wait_until};
-
-/// A file system of 128 MiB in memory, which is unmounted on drop.
-struct SmallDisk {
-    home: tempfile::TempDir,
-}
-
-impl SmallDisk {
-    /// Mounts the file system.
-    fn mount() -> Self {
-        require::root();
-        let home = tempfile::tempdir().unwrap();
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", "size=128m", "tmpfs"]).arg(home.path()).output().unwrap();
-        assert!(mounted.status.success(), "cannot mount a tmpfs: {mounted:?}");
-        Self { home }
-    }
-
-    fn folder(&self) -> PathBuf {
-        self.home.path().join("server")
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.home.path().join("ballast")
-    }
-
-    /// Fills the file system to the last byte.
-    fn fill(&self) {
-        let mut file = File::create(self.ballast()).unwrap();
-        let block = vec![1; 64 << 10];
-        for size in [block.len(), 512, 1] {
-            let error = loop {
-                if let Err(error) = file.write_all(&block[..size]) {
-                    break error;
-                }
-            };
-            assert_eq!(error.kind(), ErrorKind::StorageFull);
-        }
-    }
-
-    fn empty(&self) {
-        fs::remove_file(self.ballast()).unwrap();
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.home.path() as &Path).status();
-    }
-}
 
 fn is_read_only(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(body) if body.code == ErrorCode::ReadOnly)
@@ -68,10 +15,11 @@ fn is_read_only(error: &ClientError) -> bool {
 
 #[test]
 fn a_server_alone_is_read_only_while_its_disk_is_full() {
-    let disk = SmallDisk::mount();
+    let home = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(home.path(), "128m");
     // There is a snapshot after every change, so that snapshots meet the full disk too.
     let timings = Timings { snapshot_every: 1, ..Timings::default() };
-    let mut group = Group::start_in(1, timings, |_| Some(disk.folder()));
+    let mut group = Group::start_in(1, timings, |_| Some(home.path().join("server")));
     let client = group.client();
     let (mut number, mut acknowledged) = (0, StateVersion::default());
     let mut apply = |group: &Group| {
@@ -106,8 +54,9 @@ fn a_server_alone_is_read_only_while_its_disk_is_full() {
 
 #[test]
 fn a_leader_whose_disk_is_full_lets_another_one_lead() {
-    let disk = SmallDisk::mount();
-    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| disk.folder()));
+    let home = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(home.path(), "128m");
+    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| home.path().join("server")));
     // Restarts leaders until the server with the small disk leads.
     while group.leader() != 0 {
         let leader = group.leader();
@@ -139,8 +88,9 @@ fn a_leader_whose_disk_is_full_lets_another_one_lead() {
 
 #[test]
 fn a_follower_whose_disk_is_full_keeps_nobody_from_writing() {
-    let disk = SmallDisk::mount();
-    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| disk.folder()));
+    let home = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(home.path(), "128m");
+    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| home.path().join("server")));
     while group.leader() == 0 {
         group.kill(0);
         group.wait_for(|status| status.leader.is_some());

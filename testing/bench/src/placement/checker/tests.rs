@@ -42,6 +42,7 @@ fn demand(revision: &str, replicas: u32) -> Demand {
         ties: BTreeMap::new(),
         survives_loss: false,
         beside: false,
+        optional: false,
         had_reservation: false,
     }
 }

@@ -114,7 +114,7 @@ async fn units_outlive_their_agent() {
 
     signal(pid, "USR1");
     let report = fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;
-    assert_eq!(report.message.as_deref(), Some("started anew after: exited with status 7"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: exited with status 7"));
     let pid = report.pid.unwrap();
     fixture.report("web/0", |report| report.state == ReplicaState::Healthy).await;
     fixture.lose_agent();
@@ -122,7 +122,7 @@ async fn units_outlive_their_agent() {
     until("it is gone", || !runs(pid)).await;
     fixture.start_with(config(&fixture, systemd.config())).await;
     let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
-    assert_eq!(report.message.as_deref(), Some("started anew after: killed by SIGKILL, while no agent was there"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL, while no agent was there"));
     assert_eq!(report.restarts, 2);
 
     // Changes that were made while no agent ran are applied.
@@ -144,7 +144,7 @@ async fn what_systemd_does_not_tell_of_goes_on() {
     fixture.report("web/0", |report| report.pid == Some(pid) && report.restarts == 0).await;
     drop(silence);
     let report = fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;
-    assert_eq!(report.message.as_deref(), Some("started anew after: killed by SIGKILL"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL"));
 
     // An agent that starts while systemd does not answer must not end the replica either.
     let pid = fixture.healthy("web/0").await;
@@ -157,7 +157,7 @@ async fn what_systemd_does_not_tell_of_goes_on() {
     signal(pid, "KILL");
     let report =
         fixture.report("web/0", |report| report.restarts == 2 && report.pid.is_some_and(|now| now != pid)).await;
-    assert_eq!(report.message.as_deref(), Some("started anew after: killed by SIGKILL"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL"));
 }
 
 async fn drift_is_healed_and_told() {
@@ -183,12 +183,12 @@ async fn drift_is_healed_and_told() {
     systemd.ask(&["stop", &service]).unwrap();
     let report =
         fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some_and(|now| now != pid)).await;
-    assert_eq!(report.message.as_deref(), Some("started anew after: killed by SIGTERM"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGTERM"));
 
     // So does one that is restarted by hand.
     systemd.ask(&["restart", &service]).unwrap();
     let report = fixture.report("web/0", |report| report.restarts == 2 && report.pid.is_some()).await;
-    let reported = "started anew after: it has ended, and runs again: someone else started it";
+    let reported = "restarted after: it has ended, and runs again: someone else started it";
     assert_eq!(report.message.as_deref(), Some(reported));
     assert_eq!(systemd.property(&service, "MainPID"), report.pid.unwrap().to_string());
 }

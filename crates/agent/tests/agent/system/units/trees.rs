@@ -65,7 +65,7 @@ async fn modules_are_one_tree() {
     signal(helper, "KILL");
     let report =
         fixture.report("db/0", |report| report.restarts == 1 && report.pid.is_some_and(|now| now != pid)).await;
-    let expected = format!("started anew after: {}: killed by SIGKILL", at("db-helper.service"));
+    let expected = format!("restarted after: {}: killed by SIGKILL", at("db-helper.service"));
     assert_eq!(report.message, Some(expected.into()));
     assert!(!runs(pid));
     fixture.want(2, &[]);

@@ -4,7 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-use icefield_client::{Client, write_secret};
+use icefield_client::Client;
+use icefield_fs::write_private;
 use icefield_pki::Fingerprint;
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +47,6 @@ impl KnownCluster {
     }
 
     pub(super) fn remember(&self, folder: &Path) -> Result<(), CommandError> {
-        Ok(write_secret(&Self::path(folder), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
+        Ok(write_private(&Self::path(folder), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
     }
 }

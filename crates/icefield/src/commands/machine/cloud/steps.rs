@@ -248,7 +248,7 @@ impl<'a> Steps<'a> {
         for line in fs::read_to_string(&path).unwrap_or_default().split_inclusive('\n') {
             hosts.entry(line.split(' ').next().unwrap_or_default().to_owned()).or_insert_with(|| line.to_owned());
         }
-        Ok(fs::write(path, hosts.into_values().collect::<String>())?)
+        Ok(icefield_fs::write_public(&path, hosts.into_values().collect::<String>().as_bytes())?)
     }
 }
 

@@ -1,0 +1,38 @@
+//! The part of the agent's loop that holds replicas back until the firewall protects their ports.
+
+use std::collections::BTreeMap;
+
+use icefield_plan::ReplicaId;
+use tokio::sync::watch;
+
+use super::AgentLoop;
+use super::server_link::set;
+use crate::host::{FirewallState, NodePorts};
+
+/// The loop's side of the firewall.
+#[derive(Default)]
+pub(super) struct NodeFirewall {
+    pub(super) ports: watch::Sender<Option<NodePorts>>,
+    pub(super) state: FirewallState,
+}
+
+impl AgentLoop {
+    /// Requests the rules for the plan, and returns the replicas that wait for them, each with the reason.
+    pub(super) fn request_firewall(&self) -> BTreeMap<ReplicaId, String> {
+        let (Some(firewall), Some(plan)) = (&self.firewall, self.generation.plan()) else { return BTreeMap::new() };
+        let wanted = NodePorts::of(plan, self.runs.ports());
+        let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
+            Some((id.clone(), firewall.state.missing_reason(&wanted, replica.ports.values().copied())?))
+        });
+        let waiting = waiting.collect();
+        set(&firewall.ports, Some(wanted));
+        waiting
+    }
+
+    pub(super) fn on_firewall_changed(&mut self, state: FirewallState) {
+        if let Some(firewall) = &mut self.firewall {
+            firewall.state = state;
+        }
+        self.request_missing();
+    }
+}

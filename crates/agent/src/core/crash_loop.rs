@@ -1,0 +1,53 @@
+use std::time::Duration;
+
+/// The failures in a row that make a crash loop.
+const CRASHES: u32 = 3;
+/// A process that has run for this long before it fails begins a new row.
+const STABLE: Duration = Duration::from_secs(300);
+/// The shortest time that a process must run to end a crash loop.
+const MIN_RECOVERY: Duration = Duration::from_secs(10);
+
+/// Tells a replica that fails again and again from one that has failed once. Unlike the backoff, it also counts processes that were
+/// healthy for a while.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CrashLoop {
+    crashes: u32,
+    /// The longest run of these processes.
+    longest: Duration,
+}
+
+impl CrashLoop {
+    /// Creates the state after `crashes` in a row that an earlier agent has counted.
+    pub(super) const fn after(crashes: u32) -> Self {
+        Self { crashes, longest: Duration::ZERO }
+    }
+
+    /// Counts a process that has failed after it `ran` for this long.
+    pub(super) fn crash(&mut self, ran: Duration) {
+        if ran >= STABLE {
+            *self = Self::after(1);
+        } else {
+            *self = Self { crashes: self.crashes.saturating_add(1), longest: self.longest.max(ran) };
+        }
+    }
+
+    /// Returns the age at which a process has clearly outlived the crashed ones; `None` if there is no crash loop.
+    pub(super) fn recovers_at(&self) -> Option<Duration> {
+        (self.crashes >= CRASHES).then(|| (self.longest * 2).clamp(MIN_RECOVERY, STABLE))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_short_runs_in_a_row_are_a_loop_until_one_lasts_longer() {
+        let mut state = CrashLoop::default();
+        let recoveries = [3, 3, 3, 40, 3_600, 1].map(|seconds| {
+            state.crash(Duration::from_secs(seconds));
+            state.recovers_at().map(|age| age.as_secs())
+        });
+        assert_eq!(recoveries, [None, None, Some(10), Some(80), None, None]);
+    }
+}

@@ -1,0 +1,45 @@
+//! The inputs of a replica's state machine.
+
+use std::time::Duration;
+
+use icefield_api::Exit;
+use icefield_spec::{Health, Millis};
+
+use super::{CheckKind, CheckResult, Incarnation};
+
+/// The state in which a starting agent finds a replica.
+#[derive(Debug, Clone)]
+pub(crate) enum InitialState {
+    /// The replica runs.
+    Running {
+        incarnation: Incarnation,
+        grace: Millis,
+        drain: Millis,
+        restarts: u32,
+        /// The number of failures in a row before this process.
+        failures: u32,
+        pid: Option<u32>,
+        ran_for: Duration,
+        was_healthy: bool,
+        once: bool,
+    },
+    /// The replica is being started.
+    Starting { incarnation: Incarnation, grace: Millis, drain: Millis, restarts: u32, failures: u32 },
+    /// Its process ended while no agent ran. `once` is true for a job, which must not be restarted.
+    Ended { incarnation: Incarnation, restarts: u32, failures: u32, how: String, exit: Exit, once: bool },
+    /// Only the directory of the replica exists, without usable records.
+    NoRecord,
+}
+
+/// An event of a replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Event {
+    /// The replica runs. `pid` is its process, if a single one represents it.
+    Started { pid: Option<u32> },
+    /// No process could be started. `retry` is true if a later attempt may work.
+    NotStarted { message: String, retry: bool },
+    /// Its process and all that it started have ended.
+    Ended { how: String, exit: Exit },
+    /// One of its checks has a result.
+    Checked { kind: CheckKind, result: CheckResult, health: Health },
+}

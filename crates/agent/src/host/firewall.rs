@@ -1,0 +1,338 @@
+//! The firewall of a node with a public address. Only other nodes can connect to replicas, except at public ports.
+//!
+//! It drops connections to the declared ports of replicas, and responses from any other port on which a service user listens. The
+//! machine's own programs are left alone, so it cannot lock an operator out. The table stays when the agent exits.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_plan::NodePlan;
+use icefield_spec::{Name, Protocols};
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::sshd::sshd_ports;
+use crate::accounts::SERVICE_UIDS;
+use crate::agent_loop::AgentEvent;
+use crate::data::record::{self, Durability};
+use crate::driver::Drivers;
+use crate::nftables;
+use crate::replica::used_addresses;
+use crate::servers::Servers;
+
+/// The name of the nftables table, in the family `inet`. It has the sets `private_tcp`, `private_udp`, `public_tcp` and `public_udp`.
+pub const FIREWALL_TABLE: &str = "icefield";
+
+/// The time between two requests for the addresses of the other nodes.
+const PEER_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns true if `address` may be reachable from the internet: it is not loopback, link-local, private (RFC 1918, RFC 4193) or
+/// shared (RFC 6598).
+pub fn is_public(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => {
+            let is_shared = v4.octets()[0] == 100 && (64..128).contains(&v4.octets()[1]);
+            !(v4.is_loopback() || v4.is_link_local() || v4.is_private() || is_shared)
+        }
+        IpAddr::V6(v6) => !(v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unique_local()),
+    }
+}
+
+/// The ports of a node's replicas.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct NodePorts {
+    private: PortSets,
+    public: PortSets,
+    /// Those of running replicas.
+    running: BTreeSet<u16>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct PortSets {
+    tcp: BTreeSet<u16>,
+    udp: BTreeSet<u16>,
+}
+
+impl PortSets {
+    fn insert(&mut self, port: u16, protocols: Protocols) {
+        if protocols != Protocols::Udp {
+            self.tcp.insert(port);
+        }
+        if protocols != Protocols::Tcp {
+            self.udp.insert(port);
+        }
+    }
+
+    fn contains(&self, port: u16) -> bool {
+        self.tcp.contains(&port) || self.udp.contains(&port)
+    }
+}
+
+impl NodePorts {
+    /// Collects the ports of `plan`. Those of `running` replicas that it no longer has are private.
+    pub(crate) fn of(plan: &NodePlan, running: impl Iterator<Item = u16>) -> Self {
+        let mut ports = Self::default();
+        for (id, replica) in &plan.replicas {
+            let Some(planned) = plan.unit(id) else { continue };
+            let protocols = planned.unit.port_protocols();
+            for (name, port) in &replica.ports {
+                let sets = if planned.unit.public.contains(name) { &mut ports.public } else { &mut ports.private };
+                sets.insert(*port, protocols.get(name).copied().unwrap_or(Protocols::Both));
+            }
+        }
+        for port in running {
+            ports.running.insert(port);
+            if !ports.public.contains(port) {
+                ports.private.insert(port, Protocols::Both);
+            }
+        }
+        ports
+    }
+
+    /// Removes and returns the private ports that belong to the machine's own programs, such as sshd.
+    ///
+    /// A replica starts only once the table has its ports. So whatever else uses a port that is not in `applied` is no replica.
+    fn remove_occupied(&mut self, applied: Option<&Self>, used: impl Iterator<Item = SocketAddr>) -> BTreeSet<u16> {
+        let is_applied =
+            |port: u16| applied.is_some_and(|table| table.private.contains(port) || table.public.contains(port));
+        let occupied: BTreeSet<u16> = used
+            .filter(|address| !address.ip().to_canonical().is_loopback())
+            .map(|address| address.port())
+            .filter(|port| self.private.contains(*port) && !self.running.contains(port) && !is_applied(*port))
+            .collect();
+        self.remove(&occupied);
+        occupied
+    }
+
+    /// Removes `ports`, also the public ones.
+    fn remove(&mut self, ports: &BTreeSet<u16>) {
+        for set in [&mut self.private.tcp, &mut self.private.udp, &mut self.public.tcp, &mut self.public.udp] {
+            set.retain(|port| !ports.contains(port));
+        }
+    }
+}
+
+/// The result of the last attempt to write the table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct FirewallState {
+    /// The ports that the table has; `None` until this agent has written it.
+    applied: Option<NodePorts>,
+    /// The ports that were left out of the table because the machine's own programs use them.
+    occupied: BTreeSet<u16>,
+    error: Option<String>,
+}
+
+impl FirewallState {
+    /// Returns the reason why the table cannot be written.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.as_ref().map(|error| format!("cannot set up the firewall for the node's public address: {error}"))
+    }
+
+    /// Returns the reason why a replica with these ports cannot start yet, if the table does not have them as in `wanted`.
+    pub(crate) fn missing_reason(&self, wanted: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
+        if let Some(applied) = &self.applied {
+            let missing = ports.find(|port| {
+                applied.private.contains(*port) != wanted.private.contains(*port)
+                    || applied.public.contains(*port) != wanted.public.contains(*port)
+            })?;
+            if self.occupied.contains(&missing) {
+                return Some(format!("port {missing} is in use by another program of this machine"));
+            }
+        }
+        Some(self.error().unwrap_or_else(|| "waits for the firewall".into()))
+    }
+}
+
+/// The task that keeps the table up to date.
+pub(crate) struct FirewallKeeper {
+    pub(crate) servers: Servers,
+    pub(crate) node: Name,
+    pub(crate) drivers: Arc<Drivers>,
+    /// The file with the last known addresses of the nodes, for a boot while no server responds.
+    pub(crate) peers_file: PathBuf,
+    /// The ports of the present plan; `None` until there is one.
+    pub(crate) ports: watch::Receiver<Option<NodePorts>>,
+}
+
+impl FirewallKeeper {
+    /// Runs until the agent's loop ends, and reports each change of the table's state to it.
+    pub(crate) async fn run(self, events: mpsc::UnboundedSender<AgentEvent>) {
+        let saved = record::read(&self.peers_file).ok().flatten().unwrap_or_default();
+        let (peers, known) = watch::channel(saved);
+        tokio::select! {
+            () = self.follow_peers(peers) => {}
+            () = self.keep_table(known, events) => {}
+        }
+    }
+
+    async fn follow_peers(&self, peers: watch::Sender<BTreeSet<IpAddr>>) {
+        loop {
+            match self.servers.connected().await.node_addresses(&self.node).await {
+                Ok(response) => {
+                    let addresses = resolve(&response.addresses).await;
+                    if addresses != *peers.borrow() {
+                        peers.send_replace(addresses.clone());
+                        let file = self.peers_file.clone();
+                        let saved = spawn_blocking(move || record::write(&file, &addresses, Durability::PowerLoss));
+                        if let Ok(Err(error)) = saved.await {
+                            tracing::warn!(%error, "cannot save the addresses of the other nodes");
+                        }
+                    }
+                }
+                Err(error) => tracing::debug!(%error, "cannot get the addresses of the other nodes"),
+            }
+            sleep(self.servers.paced(PEER_INTERVAL)).await;
+        }
+    }
+
+    async fn keep_table(
+        &self,
+        mut peers: watch::Receiver<BTreeSet<IpAddr>>,
+        events: mpsc::UnboundedSender<AgentEvent>,
+    ) {
+        let mut wanted = self.ports.clone();
+        let mut state = FirewallState::default();
+        loop {
+            // Until there is a plan, the table of the previous agent protects the replicas that it has left.
+            let Ok(Some(mut ports)) = wanted.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
+            let survey = || (used_addresses().collect::<Vec<_>>(), sshd_ports(Path::new("/etc/ssh")));
+            let Ok((used, ssh)) = spawn_blocking(survey).await else { return };
+            // Also while sshd is down: a replica that took its port would lock the operator out.
+            ports.remove(&ssh);
+            let occupied = &ports.remove_occupied(state.applied.as_ref(), used.into_iter()) | &ssh;
+            let rules = rules(&ports, &peers.borrow_and_update());
+            let drivers = Arc::clone(&self.drivers);
+            let Ok(written) = spawn_blocking(move || nftables::apply(&drivers.host.tool("nft")?, &rules)).await else {
+                return;
+            };
+            let before = state.clone();
+            state.error = written.err().map(|error| error.to_string());
+            if state.error.is_none() {
+                state.applied = Some(ports);
+                state.occupied = occupied;
+            }
+            if state != before && events.send(AgentEvent::FirewallChanged(state.clone())).is_err() {
+                return;
+            }
+            let changed = async {
+                tokio::select! {
+                    _ = wanted.changed() => {}
+                    _ = peers.changed() => {}
+                }
+            };
+            let _ = timeout(REFRESH_INTERVAL, changed).await;
+        }
+    }
+}
+
+/// Returns the IP addresses of `hosts`, without those whose names cannot be resolved.
+async fn resolve(hosts: &[String]) -> BTreeSet<IpAddr> {
+    let mut addresses = BTreeSet::new();
+    for host in hosts {
+        let found = tokio::net::lookup_host((host.as_str(), 0)).await;
+        addresses.extend(found.into_iter().flatten().map(|address| address.ip()));
+    }
+    addresses
+}
+
+/// Returns the script that replaces the table in one transaction.
+fn rules(NodePorts { private, public, .. }: &NodePorts, peers: &BTreeSet<IpAddr>) -> String {
+    let sets = [
+        set("peers_v4", "ipv4_addr", peers.iter().filter(|peer| peer.is_ipv4())),
+        set("peers_v6", "ipv6_addr", peers.iter().filter(|peer| peer.is_ipv6())),
+        set("private_tcp", "inet_service", &private.tcp),
+        set("private_udp", "inet_service", &private.udp),
+        set("public_tcp", "inet_service", &public.tcp),
+        set("public_udp", "inet_service", &public.udp),
+    ]
+    .join("\n");
+    let users = format!("{}-{}", SERVICE_UIDS.start(), SERVICE_UIDS.end());
+    // `inbound` comes before the address translation by which Podman forwards ports to containers.
+    format!(
+        r#"table inet {FIREWALL_TABLE}
+        delete table inet {FIREWALL_TABLE}
+        table inet {FIREWALL_TABLE} {{
+            {sets}
+            chain inbound {{
+                type filter hook prerouting priority -150
+                ct state established,related accept
+                iif lo accept
+                iifname "podman*" accept
+                iifname "cni-podman*" accept
+                ip saddr @peers_v4 accept
+                ip6 saddr @peers_v6 accept
+                tcp dport @private_tcp fib daddr type local drop
+                udp dport @private_udp fib daddr type local drop
+            }}
+            chain responses {{
+                type filter hook output priority 0
+                oif lo accept
+                oifname "podman*" accept
+                oifname "cni-podman*" accept
+                ip daddr @peers_v4 accept
+                ip6 daddr @peers_v6 accept
+                tcp flags & (syn | ack) == syn | ack tcp sport != @public_tcp meta skuid {users} drop
+                ct direction reply udp sport != @public_udp meta skuid {users} drop
+            }}
+        }}
+        "#
+    )
+}
+
+fn set(name: &str, kind: &str, elements: impl IntoIterator<Item = impl Display>) -> String {
+    let elements: Vec<String> = elements.into_iter().map(|element| element.to_string()).collect();
+    // nft refuses an empty list.
+    let elements =
+        if elements.is_empty() { String::new() } else { format!("elements = {{ {} }};", elements.join(", ")) };
+    format!("set {name} {{ type {kind}; {elements} }}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_that_the_internet_routes_are_public() {
+        let is_public = |text: &str| is_public(text.parse().unwrap());
+        assert!(["203.0.113.9", "100.128.0.1", "2001:db8::1"].into_iter().all(is_public));
+        let private = ["10.0.0.1", "127.0.0.2", "100.64.0.1", "169.254.1.1", "fd00::1", "::1", "::ffff:192.168.0.1"];
+        assert!(!private.into_iter().any(is_public));
+    }
+
+    #[test]
+    fn a_port_of_the_machines_own_programs_is_not_closed() {
+        let [mut wanted, mut applied] = [NodePorts::default(), NodePorts::default()];
+        for port in [22, 53, 5432, 6379] {
+            wanted.private.insert(port, Protocols::Both);
+        }
+        wanted.running.insert(5432);
+        applied.private.insert(6379, Protocols::Both);
+        let used = ["[::]:22", "127.0.0.53:53", "0.0.0.0:5432", "0.0.0.0:6379", "0.0.0.0:25"];
+        let occupied = wanted.remove_occupied(Some(&applied), used.iter().map(|text| text.parse().unwrap()));
+        assert_eq!(occupied, [22].into());
+        assert_eq!(wanted.private.tcp, [53, 5432, 6379].into());
+    }
+
+    #[test]
+    fn a_replica_waits_until_the_table_has_its_ports() {
+        let mut wanted = NodePorts::default();
+        wanted.private.insert(5432, Protocols::Both);
+        let mut state = FirewallState::default();
+        assert!(
+            state.missing_reason(&wanted, [].into_iter()).is_some(),
+            "it may listen on a port that it does not declare"
+        );
+        state.applied = Some(NodePorts::default());
+        assert_eq!(state.missing_reason(&wanted, [].into_iter()), None);
+        assert_eq!(state.missing_reason(&wanted, [5432].into_iter()).unwrap(), "waits for the firewall");
+        state.applied = Some(wanted.clone());
+        assert_eq!(state.missing_reason(&wanted, [5432].into_iter()), None);
+    }
+}

@@ -1,0 +1,19 @@
+//! The changes that an installed agent makes to its machine: it registers as a name server, and closes replicas' ports to the outside.
+
+mod firewall;
+mod resolv_conf;
+mod sshd;
+
+pub use firewall::{FIREWALL_TABLE, is_public};
+pub(crate) use firewall::{FirewallKeeper, FirewallState, NodePorts};
+pub(crate) use resolv_conf::keep_registered;
+
+/// The parts of its machine's configuration that an agent manages.
+#[derive(Debug, Clone, Default)]
+pub struct HostConfig {
+    /// The file in which the agent's DNS server is kept as the first name server, usually `/etc/resolv.conf`. That server must
+    /// listen on port 53.
+    pub resolv_conf: Option<std::path::PathBuf>,
+    /// True if only other nodes may connect to replicas, except at public ports. It needs root and `nft`.
+    pub firewall: bool,
+}

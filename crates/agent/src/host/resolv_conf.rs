@@ -1,0 +1,106 @@
+//! Keeps the agent first in the machine's `resolv.conf`, so that plain programs resolve the names of services.
+//!
+//! The other name servers stay. While no agent runs, the kernel refuses queries to its loopback address at once, and resolvers go on
+//! to the next one.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use crate::agent_loop::AgentEvent;
+
+/// The time between two checks. DHCP clients rewrite the file at each renewal of their lease.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Keeps `own` the first name server in the file at `path`, and tells the agent's loop whenever that begins or ceases to fail.
+pub(crate) async fn keep_registered(path: PathBuf, own: SocketAddr, events: mpsc::UnboundedSender<AgentEvent>) {
+    let mut reported = None;
+    loop {
+        let file = path.clone();
+        let Ok(registered) = spawn_blocking(move || register(&file, own)).await else { return };
+        let problem = registered.err().map(|error| {
+            format!("plain programs cannot resolve service names: cannot add {own} to {}: {error}", path.display())
+        });
+        if problem != reported {
+            reported = problem;
+            if events.send(AgentEvent::ResolvConfChanged(reported.clone())).is_err() {
+                return;
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
+    if own.port() != 53 {
+        return Err(io::Error::other("that needs port 53, so stop any other DNS server there, and restart the agent"));
+    }
+    if !path.is_symlink() && !path.try_exists()? {
+        icefield_fs::write_public(path, b"")?;
+    }
+    // With resolvconf or systemd-resolved, it is a link that must stay one.
+    let target = fs::canonicalize(path)?;
+    match with_first(&fs::read_to_string(&target)?, own.ip()) {
+        Some(text) => icefield_fs::write_public(&target, text.as_bytes()),
+        None => Ok(()),
+    }
+}
+
+/// Returns `text` with `own` as its first name server, and without the option `rotate`, by which resolvers would begin with another
+/// one; `None` if it is so already.
+fn with_first(text: &str, own: IpAddr) -> Option<String> {
+    let own = format!("nameserver {own}");
+    let is_server = |line: &&str| line.starts_with("nameserver");
+    let ordered: Vec<String> = text.lines().map(without_rotate).collect();
+    if text.lines().find(is_server) == Some(&own) && text.lines().eq(&ordered) {
+        return None;
+    }
+    let mut lines: Vec<&str> = ordered.iter().map(String::as_str).filter(|line| *line != own).collect();
+    // Without any name server, resolvers ask the local one.
+    if !lines.iter().any(is_server) {
+        lines.push("nameserver 127.0.0.1");
+    }
+    // Programs that manage the file recognise it by its first comment.
+    let first = lines.iter().position(is_server)?;
+    lines.insert(first, &own);
+    Some(lines.join("\n") + "\n")
+}
+
+fn without_rotate(line: &str) -> String {
+    if !line.starts_with("options") {
+        return line.to_owned();
+    }
+    line.split_whitespace().filter(|option| *option != "rotate").collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_agent_becomes_the_first_name_server_and_all_else_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let [link, target] = ["resolv.conf", "stub.conf"].map(|name| directory.path().join(name));
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        let registered = "# DHCP\nsearch lan\nnameserver 127.0.0.77\nnameserver 9.9.9.9\n";
+        for (before, after) in [
+            ("# DHCP\nsearch lan\nnameserver 9.9.9.9", registered),
+            ("# DHCP\nsearch lan\nnameserver 9.9.9.9\nnameserver 127.0.0.77\n", registered),
+            (registered, registered),
+            (&format!("{registered}options rotate edns0\n"), &format!("{registered}options edns0\n")),
+            ("", "nameserver 127.0.0.77\nnameserver 127.0.0.1\n"),
+        ] {
+            fs::write(&target, before).unwrap();
+            register(&link, ([127, 0, 0, 77], 53).into()).unwrap();
+            assert_eq!(fs::read_to_string(&target).unwrap(), after);
+            assert!(link.is_symlink());
+        }
+        fs::remove_file(&link).unwrap();
+        register(&link, ([127, 0, 0, 77], 53).into()).unwrap();
+        assert!(fs::read_to_string(&link).unwrap().starts_with("nameserver 127.0.0.77\n"));
+    }
+}

@@ -1,0 +1,59 @@
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use icefield_plan::{ReplicaId, VolumeId};
+use icefield_spec::{Name, Unit};
+
+use super::Mount;
+use crate::data::Home;
+use crate::data::access::{Access, open_to_services};
+
+/// The directories of a replica's volumes on its node.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VolumeDirectories {
+    /// The directory of each volume, by key.
+    pub(crate) paths: BTreeMap<Name, PathBuf>,
+    /// The volumes that must be mounted.
+    pub(crate) mounts: Vec<Mount>,
+    /// The lock files of the volumes on the node's disk.
+    pub(crate) locks: Vec<PathBuf>,
+}
+
+impl VolumeDirectories {
+    /// Returns the directories of the volumes of `unit`. Those on the node's disk are left out unless `ids` has them.
+    pub(crate) fn of(home: &Home, replica: &ReplicaId, unit: &Unit, ids: &BTreeMap<Name, VolumeId>) -> Self {
+        let mut all = Self::default();
+        for (key, volume) in &unit.volumes {
+            if !volume.source.is_host() {
+                let target = home.mounts_of(replica, unit.once).join(key.as_str());
+                all.paths.insert(key.clone(), target.clone());
+                all.mounts.push(Mount { target, source: volume.source.clone() });
+            } else if let Some(id) = ids.get(key) {
+                all.paths.insert(key.clone(), home.volume(*id).data());
+                all.locks.push(home.volume(*id).lock());
+            }
+        }
+        all
+    }
+
+    /// Creates the mount points, and lets the users with `access` reach all volumes.
+    ///
+    /// # Errors
+    /// A directory cannot be created or changed. The error names it.
+    pub(crate) fn open(&self, access: Access) -> io::Result<()> {
+        for path in self.paths.values() {
+            let failed = |error: io::Error| io::Error::other(format!("cannot prepare {}: {error}", path.display()));
+            let Some((parent, shared)) = path.parent().and_then(|parent| Some((parent, parent.parent()?))) else {
+                continue;
+            };
+            open_to_services(shared).and_then(|()| access.ensure_passable(parent)).map_err(failed)?;
+            if self.mounts.iter().any(|mount| mount.target == *path) {
+                DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+}

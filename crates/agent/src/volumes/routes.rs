@@ -1,0 +1,111 @@
+//! The agent's API for volumes: servers measure and delete them, and other nodes copy those that move to them.
+
+use std::io;
+use std::path::PathBuf;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{HeaderName, StatusCode};
+use axum::response::{IntoResponse as _, Json, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use icefield_api::{ErrorCode, VolumeSize};
+use icefield_archive::{pack_exactly, size_of};
+use icefield_plan::{Epoch, VolumeId};
+use icefield_spec::{Bytes, Name};
+use rustix::fs::statvfs;
+use tokio::task::spawn_blocking;
+use tokio_util::io::{ReaderStream, SyncIoBridge};
+
+use super::{MEASURING, VolumeHolds, removal};
+use crate::api::error_response;
+use crate::data::VolumeHome;
+use crate::process::lock_holder;
+
+/// The header with the size of a volume, in bytes.
+pub(super) const SIZE: HeaderName = HeaderName::from_static("icefield-size");
+
+/// The bytes that may wait on their way to the other node.
+const BUFFER: usize = 256 << 10;
+
+/// The node that sends a request; `None` in a cluster without certificates.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestingNode(pub(crate) Option<Name>);
+
+/// Returns the routes for servers.
+pub(crate) fn for_servers(holds: VolumeHolds) -> Router {
+    Router::new().route("/v1/volumes/{id}", get(measure).delete(remove)).with_state(holds)
+}
+
+/// Returns the route for other nodes.
+pub(crate) fn for_nodes(holds: VolumeHolds) -> Router {
+    Router::new().route("/v1/moving-volumes/{id}/{epoch}", get(send)).with_state(holds)
+}
+
+/// Returns the size of a volume, which is 0 if this node has no copy, and the free space for volumes.
+async fn measure(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> Response {
+    let measure = move || {
+        let home = holds.store().home();
+        let disk = statvfs(home.volumes()).or_else(|_| statvfs(home.root()))?;
+        let size = size_of(&home.volume(id).data(), MEASURING)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        Ok::<_, io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(free) })
+    };
+    match spawn_blocking(measure).await.map_err(io::Error::other).flatten() {
+        Ok(size) => Json(size).into_response(),
+        Err(error) => error_response(ErrorCode::Internal, format!("cannot measure {id}: {error}")),
+    }
+}
+
+async fn remove(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> Response {
+    let home = holds.store().home().clone();
+    let removed = spawn_blocking(move || removal::remove(&home, id)).await;
+    holds.notify();
+    match removed {
+        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
+        Ok(Err(error)) => error_response(ErrorCode::Conflict, error.to_string()),
+        Err(error) => error_response(ErrorCode::Internal, error.to_string()),
+    }
+}
+
+async fn send(
+    State(holds): State<VolumeHolds>,
+    Extension(RequestingNode(node)): Extension<RequestingNode>,
+    Path((id, epoch)): Path<(VolumeId, Epoch)>,
+) -> Response {
+    let sent = holds.volumes().sends.get(&id).cloned();
+    let Some(sent) = sent.filter(|sent| sent.send.epoch == epoch && node.is_none_or(|node| node == sent.send.to))
+    else {
+        return error_response(ErrorCode::NotFound, "no such volume moves to your node");
+    };
+    let volume = holds.store().home().volume(id);
+    // A process that is none of this agent's could still write.
+    if !sent.is_still || !matches!(lock_holder(&volume.lock()), Ok(None)) {
+        return error_response(ErrorCode::Unavailable, "its replica has not exited yet");
+    }
+    let to = sent.send.to.clone();
+    let data = volume.data();
+    let prepared = spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| size_of(&data, MEASURING)));
+    match prepared.await.map_err(io::Error::other).flatten() {
+        Ok(size) => {
+            tracing::info!(volume = %id, %to, size, "copying a volume to another node");
+            ([(SIZE, size.to_string())], archive(volume.data())).into_response()
+        }
+        Err(error) => {
+            tracing::warn!(volume = %id, %error, "cannot send a volume");
+            error_response(ErrorCode::Internal, format!("cannot send {id}: {error}"))
+        }
+    }
+}
+
+/// Returns an archive of a volume's data as it is made. It breaks off if a file cannot be read.
+fn archive(data: PathBuf) -> Body {
+    let (near, far) = tokio::io::duplex(BUFFER);
+    let near = SyncIoBridge::new(near);
+    spawn_blocking(move || {
+        if let Err(error) = pack_exactly(&[(VolumeHome::DATA, &data)], near) {
+            tracing::warn!(directory = %data.display(), %error, "a volume was not copied to another node");
+        }
+    });
+    Body::from_stream(ReaderStream::with_capacity(far, BUFFER))
+}

@@ -1,0 +1,280 @@
+//! The volumes on the node's own disk. Only this module creates them, and writes their metadata.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use icefield_api::{StoredVolume, VolumeInventory, VolumeMetadata, VolumeOwner};
+use icefield_plan::{PlannedVolume, VolumeId, VolumeSend};
+use icefield_spec::Name;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx, syncfs};
+
+use super::removal::{delete_removed, set_aside};
+use crate::data::record::{self, Durability};
+use crate::data::{Home, VolumeHome};
+
+/// The volumes on the node's disk. All methods block.
+#[derive(Debug, Clone)]
+pub(crate) struct VolumeStore {
+    home: Home,
+    /// Held while metadata is read in order to change it.
+    changes: Arc<Mutex<()>>,
+}
+
+/// A volume of the node's plan.
+#[derive(Debug, Clone)]
+pub(crate) struct WantedVolume {
+    pub(crate) planned: PlannedVolume,
+    pub(crate) owner: VolumeOwner,
+    pub(crate) key: Name,
+}
+
+/// The result of [`VolumeStore::sync`].
+#[derive(Debug, Default)]
+pub(crate) struct Scan {
+    /// The volumes on the disk.
+    pub(crate) volumes: BTreeMap<VolumeId, StoredVolume>,
+    /// The wanted volumes that could not be prepared.
+    pub(crate) errors: BTreeMap<VolumeId, io::Error>,
+}
+
+impl VolumeStore {
+    pub(crate) fn new(home: Home) -> Self {
+        Self { home, changes: Arc::default() }
+    }
+
+    pub(crate) const fn home(&self) -> &Home {
+        &self.home
+    }
+
+    /// Prepares the `wanted` volumes as their plan says, and returns all volumes.
+    ///
+    /// # Errors
+    /// The volumes cannot be listed, or an import cannot be finished.
+    pub(crate) fn sync(&self, wanted: &[WantedVolume]) -> io::Result<Scan> {
+        let _changes = self.lock();
+        self.finish_imports()?;
+        let mut scan = Scan::default();
+        for WantedVolume { planned, owner, key } in wanted {
+            let stored = self.inspect(planned.id);
+            if let Some(metadata) = VolumeMetadata::update(planned, owner, key, stored.as_ref())
+                && let Err(error) = self.write(&metadata, stored.is_none())
+            {
+                scan.errors.insert(planned.id, error);
+            }
+        }
+        // The planned ones come first, in case there are too many to report.
+        let planned = wanted.iter().map(|volume| volume.planned.id);
+        for id in planned.chain(volume_ids(&self.home.volumes())?) {
+            if scan.volumes.len() < VolumeInventory::MAX {
+                scan.volumes.extend(self.inspect(id).map(|stored| (id, stored)));
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Returns what the disk has of a volume; `None` if it has no data directory. A symbolic link is none: the agent would hand its
+    /// target over to the replica's user.
+    pub(crate) fn inspect(&self, id: VolumeId) -> Option<StoredVolume> {
+        let volume = self.home.volume(id);
+        fs::symlink_metadata(volume.data()).ok().filter(fs::Metadata::is_dir)?;
+        let metadata = record::read::<VolumeMetadata>(&volume.metadata()).ok().flatten();
+        Some(StoredVolume { metadata: metadata.filter(|own| own.id == id), mounted: is_mount_point(&volume.data()) })
+    }
+
+    /// Marks a volume as sent, so that nothing starts on it unless the move is aborted.
+    ///
+    /// # Errors
+    /// The disk does not have the copy that is to be sent, or cannot be written.
+    pub(crate) fn seal(&self, send: &VolumeSend) -> io::Result<()> {
+        let _changes = self.lock();
+        let stored = self.inspect(send.original.id);
+        let sealed = VolumeMetadata::seal(send, stored.as_ref());
+        self.write(&sealed.ok_or_else(|| io::Error::other("this node lacks the planned copy"))?, stored.is_none())
+    }
+
+    /// Makes the complete directory `staged`, which has a subdirectory `data`, a volume with this metadata.
+    ///
+    /// # Errors
+    /// The disk cannot be written, or has a copy of the volume already.
+    pub(crate) fn add_copy(&self, staged: &Path, metadata: &VolumeMetadata) -> io::Result<()> {
+        write_metadata(&VolumeHome::new(staged), metadata)?;
+        syncfs(File::open(staged)?)?;
+        fs::rename(staged, self.home.volume(metadata.id).root())?;
+        sync_directory(&self.home.volumes())
+    }
+
+    /// Replaces the data of `volumes` by the subdirectories of `staged` that are named by their keys. A volume without one becomes
+    /// empty. After a crash, either none is replaced or the next [`Self::sync`] replaces the rest.
+    ///
+    /// # Errors
+    /// A volume is missing or on another file system, or the disk cannot be written.
+    pub(crate) fn import(&self, staged: &Path, volumes: &BTreeMap<Name, VolumeId>) -> io::Result<()> {
+        for (key, id) in volumes {
+            let data = self.home.volume(*id).data();
+            let device = fs::metadata(&data).map_err(|error| io::Error::other(format!("volume {key}: {error}")))?.dev();
+            if is_mount_point(&data) || device != fs::metadata(staged)?.dev() {
+                return Err(io::Error::other(format!("the volume {key} is on a file system of its own")));
+            }
+            create_directory(&staged.join(key.as_str()))?;
+            fs::rename(staged.join(key.as_str()), staged.join(id.to_string()))?;
+        }
+        syncfs(File::open(staged)?)?;
+        let _changes = self.lock();
+        self.finish_imports()?;
+        fs::rename(staged, self.home.imported_volumes())?;
+        sync_directory(&self.home.volumes())?;
+        self.finish_imports()
+    }
+
+    fn finish_imports(&self) -> io::Result<()> {
+        let imported = self.home.imported_volumes();
+        if !imported.exists() {
+            return Ok(());
+        }
+        for id in volume_ids(&imported)? {
+            let volume = self.home.volume(id);
+            if volume.data().exists() {
+                set_aside(&self.home, &volume.data())?;
+            }
+            fs::rename(imported.join(id.to_string()), volume.data())?;
+            sync_directory(volume.root())?;
+        }
+        fs::remove_dir(&imported)?;
+        delete_removed(&self.home);
+        sync_directory(&self.home.volumes())
+    }
+
+    fn write(&self, metadata: &VolumeMetadata, is_new: bool) -> io::Result<()> {
+        let volume = self.home.volume(metadata.id);
+        if is_new {
+            create_directory(&volume.data())?;
+            sync_directory(&self.home.volumes())?;
+            sync_directory(self.home.root())?;
+        }
+        write_metadata(&volume, metadata)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ()> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the IDs that entries of `directory` are named by; none if it does not exist.
+fn volume_ids(directory: &Path) -> io::Result<Vec<VolumeId>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
+}
+
+fn write_metadata(volume: &VolumeHome, metadata: &VolumeMetadata) -> io::Result<()> {
+    record::write(&volume.metadata(), metadata, Durability::PowerLoss).map_err(io::Error::other)
+}
+
+fn is_mount_point(directory: &Path) -> bool {
+    let status = statx(CWD, directory, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+fn create_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::VolumeFault;
+    use icefield_plan::{Epoch, Preparation};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn wanted(key: &str, preparation: Option<Preparation>) -> WantedVolume {
+        let planned = PlannedVolume { id: VolumeId::derive(&key), epoch: Epoch::FIRST, preparation };
+        WantedVolume { planned, owner: "db/0".parse().unwrap(), key: key.parse().unwrap() }
+    }
+
+    /// Returns a store with these volumes. Each has a file `rows` that contains its key.
+    fn store_with(keys: &[&str]) -> (TempDir, VolumeStore) {
+        let root = TempDir::new().unwrap();
+        let store = VolumeStore::new(Home::new(root.path()));
+        for key in keys {
+            store.sync(&[wanted(key, Some(Preparation::Create))]).unwrap();
+            fs::write(data(&store, key).join("rows"), key).unwrap();
+        }
+        (root, store)
+    }
+
+    fn data(store: &VolumeStore, key: &str) -> std::path::PathBuf {
+        store.home.volume(VolumeId::derive(&key)).data()
+    }
+
+    fn fault(store: &VolumeStore, key: &str) -> Option<VolumeFault> {
+        let wanted = wanted(key, None);
+        let scan = store.sync(std::slice::from_ref(&wanted)).unwrap();
+        VolumeFault::of(&wanted.planned, scan.volumes.get(&wanted.planned.id))
+    }
+
+    #[test]
+    fn a_missing_volume_is_not_created_again() {
+        let (root, store) = store_with(&["data"]);
+        assert_eq!(fault(&store, "data"), None);
+        fs::rename(store.home.volumes(), root.path().join("away")).unwrap();
+        assert_eq!(fault(&store, "data"), Some(VolumeFault::Missing));
+        assert!(!store.home.volumes().exists());
+        fs::rename(root.path().join("away"), store.home.volumes()).unwrap();
+        assert_eq!(fault(&store, "data"), None);
+    }
+
+    #[test]
+    fn neither_a_link_nor_another_volume_passes_for_the_data() {
+        let (_root, store) = store_with(&["data", "logs"]);
+        let [own, other] = ["data", "logs"].map(|key| store.home.volume(VolumeId::derive(&key)));
+        fs::copy(other.metadata(), own.metadata()).unwrap();
+        assert_eq!(fault(&store, "data"), Some(VolumeFault::Damaged));
+        fs::remove_dir_all(other.data()).unwrap();
+        std::os::unix::fs::symlink("/etc", other.data()).unwrap();
+        assert_eq!(fault(&store, "logs"), Some(VolumeFault::Missing));
+    }
+
+    #[test]
+    fn an_import_that_a_crash_has_interrupted_is_finished() {
+        let (_root, store) = store_with(&["data", "logs"]);
+        for key in ["data", "logs"] {
+            let imported = store.home.imported_volumes().join(VolumeId::derive(&key).to_string());
+            fs::create_dir_all(&imported).unwrap();
+            fs::write(imported.join("rows"), "imported").unwrap();
+        }
+        set_aside(&store.home, &data(&store, "data")).unwrap();
+        assert_eq!(fault(&store, "data"), None);
+        for key in ["data", "logs"] {
+            assert_eq!(fs::read_to_string(data(&store, key).join("rows")).unwrap(), "imported");
+        }
+    }
+
+    mod system {
+        use std::process::Command;
+
+        use super::*;
+
+        #[test]
+        fn an_empty_mount_point_does_not_pass_for_the_data() {
+            icefield_lab::require::root();
+            let (_root, store) = store_with(&["data"]);
+            let run = |command: &mut Command| assert!(command.arg(data(&store, "data")).status().unwrap().success());
+            run(Command::new("mount").args(["-t", "tmpfs", "disk"]));
+            let while_mounted = fault(&store, "data");
+            run(&mut Command::new("umount"));
+            assert_eq!(while_mounted, None);
+            assert_eq!(fault(&store, "data"), Some(VolumeFault::NotMounted));
+        }
+    }
+}

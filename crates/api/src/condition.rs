@@ -1,0 +1,140 @@
+//! Conditions: everything that is wrong with a cluster. The status, the dashboard, metrics and alerts all show this one list.
+
+use std::fmt;
+
+use icefield_spec::{Name, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Severity;
+
+/// Something that is wrong now. Its kind and its subject identify it while it lasts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Condition {
+    /// The kind.
+    pub kind: ConditionKind,
+    /// The object that it is about: `cluster`, `server/s1`, `node/n1`, `service/shop/web`, `job/shop/dump`, `volume/shop/db/0`,
+    /// `objective/shop/web/checkout` or `base/edge`.
+    pub subject: String,
+    /// Its urgency.
+    pub severity: Severity,
+    /// A sentence that names the subject, what is wrong, and the cause if that is known.
+    pub message: String,
+    /// The suggested next step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+    /// The time when it began, in milliseconds since 1970 (UTC), if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+}
+
+/// The kind of a [`Condition`]. Causes come before their symptoms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ConditionKind {
+    /// The reporting server knows of no leader, so the cluster cannot change or heal.
+    QuorumLost,
+    /// A server is missing, and one more failure would lose the quorum.
+    QuorumAtRisk,
+    /// A server does not respond to the leader.
+    ServerLost,
+    /// The leader cannot decrypt the cluster's secrets.
+    SecretsUnavailable,
+    /// The cluster was restored, and its nodes differ from the backup.
+    Recovering,
+    /// A node's lease has expired.
+    NodeLost,
+    /// A node sends heartbeats, but cannot be reached at its address.
+    NodeUnreachable,
+    /// A machine's disk is nearly full.
+    DiskPressure,
+    /// A node's clock differs from the leader's, in time or in rate.
+    ClockSkew,
+    /// A gateway has no usable certificate.
+    CertificateInvalid,
+    /// The certificate of a machine or a gateway should have been renewed.
+    CertificateExpiring,
+    /// Two copies of a volume compete.
+    VolumeConflict,
+    /// A replica or job waits for its data.
+    VolumeUnavailable,
+    /// Replicas of a service exit again and again.
+    CrashLoop,
+    /// A service has no healthy replica.
+    ServiceDown,
+    /// A service has fewer healthy replicas than declared.
+    ServiceDegraded,
+    /// The last rollout of a service or base has failed.
+    RolloutFailed,
+    /// The last run of a job has failed.
+    JobFailed,
+    /// The run of a job cannot start, or is still under way when the next one is due.
+    JobOverdue,
+    /// Gateways respond to many requests for a service with a status from 500 to 599.
+    HighErrorRate,
+    /// A service uses up the error budget of an objective too fast.
+    ErrorBudgetBurn,
+    /// A log sink does not get a node's output.
+    LogSinkFailing,
+}
+
+impl Condition {
+    /// Creates a condition without a hint or a time.
+    pub const fn new(kind: ConditionKind, severity: Severity, subject: String, message: String) -> Self {
+        Self { kind, subject, severity, message, hint: None, since: None }
+    }
+
+    /// Adds what to do next.
+    #[must_use]
+    pub fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Adds the time when it began.
+    #[must_use]
+    pub fn since(self, since: Timestamp) -> Self {
+        Self { since: Some(since), ..self }
+    }
+
+    /// Returns what identifies it while it lasts.
+    pub fn key(&self) -> (ConditionKind, String) {
+        (self.kind, self.subject.clone())
+    }
+
+    /// Returns true if it is about the object `name` of a type such as `node`.
+    pub fn is_about(&self, object: &str, name: &str) -> bool {
+        self.subject.split_once('/') == Some((object, name))
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.hint {
+            Some(hint) => write!(f, "{}; {hint}", self.message),
+            None => f.write_str(&self.message),
+        }
+    }
+}
+
+impl fmt::Display for ConditionKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The notification that a receiver of alerts gets when conditions have begun, changed their severity, or ended.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Alert {
+    /// The version of the message's format.
+    pub schema: u32,
+    /// The time when it was sent, in milliseconds since 1970 (UTC).
+    pub at: Timestamp,
+    /// The cluster.
+    pub cluster: Name,
+    /// The conditions that have begun, or changed their severity, since this receiver's last notification.
+    pub firing: Vec<Condition>,
+    /// The conditions that have ended since then.
+    pub resolved: Vec<Condition>,
+    /// A line for each of them, for people.
+    pub text: String,
+}

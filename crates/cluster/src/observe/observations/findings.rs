@@ -1,0 +1,44 @@
+//! The conditions that the leader finds outside its decisions: in measurements, in secrets, and on the network.
+
+use icefield_api::Condition;
+use icefield_spec::{Millis, Name, Timestamp};
+
+use super::Observations;
+
+/// A part of the leader that finds conditions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingSource {
+    /// The measurements of services and nodes.
+    Metrics,
+    /// The cluster key, and the certificates in secrets.
+    Secrets,
+    /// The orders of certificates.
+    Acme,
+    /// The handshakes with nodes.
+    Network,
+}
+
+impl Observations {
+    /// Replaces the conditions that `source` has found.
+    pub fn set_findings(&mut self, source: FindingSource, conditions: Vec<Condition>, now: Timestamp) {
+        if self.findings.get(&source).map_or(&[][..], Vec::as_slice) != conditions {
+            self.bump_index(now);
+        }
+        self.findings.insert(source, conditions);
+    }
+
+    /// Returns true if `source` has reported since this server leads.
+    pub fn has_findings(&self, source: FindingSource) -> bool {
+        self.findings.contains_key(&source)
+    }
+
+    pub(crate) fn findings(&self) -> impl Iterator<Item = &Condition> {
+        self.findings.values().flatten()
+    }
+
+    /// Returns true if a node has reported to this leader, or has had ample time to.
+    pub(crate) fn knows_health_of(&self, node: &Name) -> bool {
+        const SETTLING: Millis = Millis::new(5_000);
+        self.nodes.contains_key(node) || self.listened - self.since >= SETTLING
+    }
+}

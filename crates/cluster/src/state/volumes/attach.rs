@@ -1,0 +1,224 @@
+//! Attaches, orphans and creates volumes as the spec and the placement change.
+
+use std::collections::BTreeSet;
+
+use icefield_api::{OrphanReason, StateVersion, VolumeOwner};
+use icefield_placement::ReplicaId;
+use icefield_plan::{Epoch, Preparation, VolumeId};
+use icefield_spec::{Name, ServiceName, Spec, Unit};
+
+use super::{Usage, VolumeRecord, VolumeTable};
+use crate::State;
+use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
+
+/// Volumes that pass to another service, because that declares the name of one of them.
+pub(super) struct Takeover {
+    pub(super) from: VolumeOwner,
+    pub(super) to: VolumeOwner,
+    /// The volume with the name.
+    pub(super) named: VolumeRecord,
+}
+
+impl VolumeTable {
+    /// Returns the takeovers that `spec` asks for.
+    pub(super) fn takeovers(&self, spec: &Spec) -> Vec<Takeover> {
+        let takeover = |(from, record): (&VolumeOwner, &VolumeRecord)| {
+            let name = record.name.as_ref()?;
+            let (service, _) = spec.services.iter().find(|(service, declared)| {
+                service.namespace() == from.service.namespace()
+                    && declared.named_volume.as_ref().is_some_and(|named| named.name == *name)
+            })?;
+            let to = VolumeOwner { service: service.clone(), index: from.index };
+            (to != *from).then(|| Takeover { from: from.clone(), to, named: record.clone() })
+        };
+        self.iter().filter(|(_, record)| record.is_current()).filter_map(takeover).collect()
+    }
+
+    /// Gives all copies of an owner to another one.
+    pub(super) fn transfer(&mut self, Takeover { from, to, .. }: &Takeover) {
+        let records = self.edit(from, std::mem::take);
+        self.edit(to, |own| own.extend(records));
+    }
+}
+
+impl State {
+    /// Brings the volumes in line with a new spec. `before` is the previous one.
+    pub(in crate::state) fn declare_volumes(
+        &mut self,
+        version: StateVersion,
+        before: Option<&Spec>,
+        events: &mut EventBatch,
+    ) {
+        let Some(spec) = self.spec.clone() else { return };
+        for takeover in self.volumes.takeovers(&spec) {
+            self.volumes.transfer(&takeover);
+            let Takeover { from: former, to: owner, named } = takeover;
+            events.add(EventDetails::Volume(VolumeEvent::TakenOver { owner, former, node: named.node }));
+        }
+        let mut services: BTreeSet<ServiceName> = self.volumes.0.keys().map(|owner| owner.service.clone()).collect();
+        services
+            .extend(spec.services.iter().filter(|(_, service)| service.unit.is_tied()).map(|(name, _)| name.clone()));
+        self.attach_volumes(version, &services, events);
+
+        let owners: Vec<VolumeOwner> = self.volumes.0.keys().cloned().collect();
+        for owner in owners {
+            let Some(unit) = declared_unit(&spec, &owner) else { continue };
+            if before.and_then(|before| declared_unit(before, &owner)) == Some(unit) {
+                continue;
+            }
+            for key in unit.local_volumes() {
+                // The permission to drop a key was for this release.
+                self.volumes.edit(&owner, |records| {
+                    records.iter_mut().filter(|record| record.key == *key).for_each(|record| record.detachable = false);
+                });
+            }
+        }
+    }
+
+    /// Gives the replicas or jobs `services` the volumes that they need now, and orphans those that they do not.
+    pub(in crate::state) fn attach_volumes(
+        &mut self,
+        version: StateVersion,
+        services: &BTreeSet<ServiceName>,
+        events: &mut EventBatch,
+    ) {
+        for service in services {
+            let owners: Vec<VolumeOwner> = self.volumes.owners_in(service).cloned().collect();
+            for owner in &owners {
+                self.orphan_unneeded(owner, events);
+                self.attach_orphans(owner, events);
+            }
+            self.create_volumes(version, service, events);
+            self.name_volumes(service);
+        }
+        self.abort_outdated_moves(events);
+    }
+
+    /// Returns the keys of the volumes that `owner` needs.
+    ///
+    /// # Errors
+    /// The reason why it is not declared.
+    fn needed_keys(&self, owner: &VolumeOwner) -> Result<BTreeSet<Name>, OrphanReason> {
+        let declared = self.spec.as_deref().and_then(|spec| declared_unit(spec, owner));
+        let mut units = vec![declared.ok_or(OrphanReason::Undeclared)?];
+        if let Some(replica) = owner.replica() {
+            if !self.declares_replica(&replica) {
+                return Err(OrphanReason::ScaledDown);
+            }
+            // A rollout may still roll back. Units that are only kept for an undo do not count.
+            if let Some(record) = self.services.get(&owner.service) {
+                let live = record.units.iter().filter(|(revision, _)| !record.is_past(revision));
+                units.extend(live.map(|(_, planned)| &*planned.unit));
+            }
+        }
+        let placed = self.placed_replicas(owner).into_iter().filter_map(|replica| self.placed_unit(&replica));
+        Ok(units.into_iter().chain(placed).flat_map(Unit::local_volumes).cloned().collect())
+    }
+
+    /// Returns the placed replicas that use the volumes of `owner`: the replica itself, or the attempts of the job.
+    pub(crate) fn placed_replicas(&self, owner: &VolumeOwner) -> Vec<ReplicaId> {
+        let Some(replica) = owner.replica() else {
+            let attempts = self.placed.placement().service(owner.service.as_str());
+            return attempts.map(|(index, _)| ReplicaId::new(owner.service.clone(), index)).collect();
+        };
+        if self.placed.get(&replica).is_some() { vec![replica] } else { Vec::new() }
+    }
+
+    /// Returns the unit that a replica is placed with.
+    pub(crate) fn placed_unit(&self, replica: &ReplicaId) -> Option<&Unit> {
+        Some(&self.unit(&replica.service, self.placed.get(replica)?.revision)?.unit)
+    }
+
+    fn orphan_unneeded(&mut self, owner: &VolumeOwner, events: &mut EventBatch) {
+        let needed = self.needed_keys(owner);
+        self.volumes.edit(owner, |records| {
+            for record in records {
+                let reason = match &needed {
+                    Ok(keys) if record.is_current() && !keys.contains(&record.key) => OrphanReason::Detached,
+                    Err(reason) if record.is_attached() => *reason,
+                    _ => continue,
+                };
+                record.orphan(events.at(), reason);
+                let key = record.key.clone();
+                let event = VolumeEvent::Orphaned { owner: owner.clone(), key, node: record.node.clone(), reason };
+                events.add(EventDetails::Volume(event));
+            }
+        });
+    }
+
+    /// Gives a declared owner its data back, whatever has become of the node: waiting for it is better than starting empty.
+    fn attach_orphans(&mut self, owner: &VolumeOwner, events: &mut EventBatch) {
+        let Ok(needed) = self.needed_keys(owner) else { return };
+        self.volumes.edit(owner, |records| {
+            for key in needed {
+                if records.iter().any(|record| record.is_attached() && record.key == key) {
+                    continue;
+                }
+                let home = records.iter().find(|record| record.is_current()).map(|record| record.node.clone());
+                let contested = records.iter().any(|record| record.is_unrecorded() && record.key == key);
+                let candidates = records.iter_mut().filter(|record| {
+                    let is_detached = record.orphan_reason() == Some(OrphanReason::Detached);
+                    let is_at_home = home.as_ref().is_none_or(|home| *home == record.node);
+                    record.key == key && (record.is_current() || is_detached && is_at_home)
+                });
+                let Some(record) = candidates.max_by_key(|record| record.is_current()) else { continue };
+                record.usage = Usage::Attached { contested };
+                record.detachable = false;
+                let node = record.node.clone();
+                events.add(EventDetails::Volume(VolumeEvent::Attached { owner: owner.clone(), key, node }));
+            }
+        });
+    }
+
+    /// Creates the volumes that the placed replicas of `service` lack.
+    fn create_volumes(&mut self, version: StateVersion, service: &ServiceName, events: &mut EventBatch) {
+        let of_service = self.services.get(service).into_iter().flat_map(|record| record.units.values());
+        let of_job = self.jobs.get(service).into_iter().flat_map(|record| record.units.values());
+        if !of_service.chain(of_job).any(|planned| planned.unit.is_tied()) {
+            return;
+        }
+        let mut missing = Vec::new();
+        for (index, assignment) in self.placed.placement().service(service.as_str()) {
+            let replica = ReplicaId::new(service.clone(), index);
+            let owner = self.volume_owner(&replica);
+            if !self.declares_replica(&replica) || self.volumes.pin(&owner).is_some_and(|pin| *pin != assignment.node) {
+                continue;
+            }
+            for key in self.placed_unit(&replica).into_iter().flat_map(Unit::local_volumes) {
+                if self.volumes.attached(&owner).all(|record| record.key != *key) {
+                    missing.push((owner.clone(), key.clone(), assignment.node.clone()));
+                }
+            }
+        }
+        for (owner, key, node) in missing {
+            // Versions repeat after a restore, but not at the same time of day.
+            let id = VolumeId::derive(&(version, events.at(), &owner, &key));
+            let record = VolumeRecord::new(id, node, Epoch::FIRST, key, Usage::Attached { contested: false });
+            let record = VolumeRecord { preparation: Some(Preparation::Create), ..record };
+            self.volumes.edit(&owner, |records| records.push(record));
+        }
+    }
+
+    /// Gives the volumes of a declared service the name that it declares for one of them, and takes it from the others.
+    fn name_volumes(&mut self, service: &ServiceName) {
+        let Some(declared) = self.spec.as_ref().and_then(|spec| spec.services.get(service)) else { return };
+        let named = declared.named_volume.clone();
+        let owners: Vec<VolumeOwner> = self.volumes.owners_in(service).cloned().collect();
+        for owner in owners {
+            self.volumes.edit(&owner, |records| {
+                for record in records.iter_mut().filter(|record| record.is_current()) {
+                    let own = named.as_ref().filter(|named| named.volume == record.key);
+                    record.name = own.map(|named| named.name.clone());
+                }
+            });
+        }
+    }
+}
+
+/// Returns the unit that `spec` declares for the service or job of `owner`.
+pub(super) fn declared_unit<'a>(spec: &'a Spec, owner: &VolumeOwner) -> Option<&'a Unit> {
+    match owner.index {
+        Some(_) => spec.services.get(&owner.service).map(|service| &service.unit),
+        None => spec.jobs.get(&owner.service).map(|job| &job.unit),
+    }
+}

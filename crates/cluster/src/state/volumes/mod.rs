@@ -1,0 +1,264 @@
+//! The volumes on the nodes' own disks.
+//!
+//! The rule of this module: a replica that had data starts only on the newest copy of that data, or waits. It rests on three things.
+//!
+//! - A volume has an ID, and each of its copies has an epoch, here and on the disk. An agent starts a replica only if both agree.
+//! - A volume is created once. No replica starts on it before the creation is recorded, so a missing directory is never "new".
+//! - A record is never dropped while its data exists, and only a [`VolumeStep`] of an operator takes it from its owner.
+//!
+//! `attach` follows the spec and the placement, `check` refuses specs that would lose a volume, `steps` and `moves` carry out
+//! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state.
+
+mod attach;
+mod check;
+mod moves;
+mod problems;
+mod recovery;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
+use icefield_placement::ReplicaId;
+use icefield_plan::{Epoch, NodePlan, PlannedVolume, Preparation, VolumeId};
+use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+pub use self::check::VolumeSpecError;
+pub use self::moves::{MoveAbort, VolumeMove, VolumeMoves};
+pub use self::problems::VolumeProblem;
+pub use self::recovery::Recovery;
+pub use self::steps::{VolumeStep, VolumeUpdate};
+use super::State;
+use crate::changed_keys;
+
+/// All known copies of volumes, by owner. The attached ones of an owner are on one node, and have different keys.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(from = "StoredTable", into = "StoredTable")]
+pub struct VolumeTable(OrdMap<VolumeOwner, Vec<VolumeRecord>>);
+
+/// The keys of a JSON object are strings, and an owner is none.
+type StoredTable = Vec<(VolumeOwner, Vec<VolumeRecord>)>;
+
+/// The copy of a volume on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeRecord {
+    /// The volume.
+    pub id: VolumeId,
+    /// The node.
+    pub node: Name,
+    /// The epoch that the copy has, or gets by its preparation.
+    pub epoch: Epoch,
+    /// The volume's key in its owner's `volumes`.
+    pub key: Name,
+    /// The name by which another service can take it over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<Name>,
+    /// Its use.
+    pub usage: Usage,
+    /// The step that the node must report as done before a replica starts on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparation: Option<Preparation>,
+    /// The reason why the node's last report lacks this copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<VolumeFault>,
+    /// True if an operator has allowed the next release to drop the key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub detachable: bool,
+}
+
+/// The use of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Usage {
+    /// It is its owner's data, and pins the owner to its node.
+    Attached {
+        /// True if a rival was known when it was attached, so that nothing starts on it. A rival that is reported later stops no
+        /// replica that was in service: otherwise any node could keep all databases from restarting.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        contested: bool,
+    },
+    /// Nothing uses it.
+    Orphaned {
+        /// The time since when this is so.
+        since: Timestamp,
+        /// The reason.
+        reason: OrphanReason,
+    },
+    /// An operator has asked for its deletion.
+    Removing,
+}
+
+impl VolumeRecord {
+    /// Creates the record of a copy that needs no preparation.
+    pub const fn new(id: VolumeId, node: Name, epoch: Epoch, key: Name, usage: Usage) -> Self {
+        Self { id, node, epoch, key, name: None, usage, preparation: None, fault: None, detachable: false }
+    }
+
+    /// Returns true if it is its owner's data.
+    pub const fn is_attached(&self) -> bool {
+        matches!(self.usage, Usage::Attached { .. })
+    }
+
+    /// Returns the reason why nothing uses it; `None` if it is attached or being removed.
+    pub const fn orphan_reason(&self) -> Option<OrphanReason> {
+        match self.usage {
+            Usage::Orphaned { reason, .. } => Some(reason),
+            Usage::Attached { .. } | Usage::Removing => None,
+        }
+    }
+
+    /// Returns true if it is its owner's data, or will be when the owner is declared again.
+    pub const fn is_current(&self) -> bool {
+        self.is_attached() || matches!(self.orphan_reason(), Some(OrphanReason::Undeclared | OrphanReason::ScaledDown))
+    }
+
+    /// Returns true if a node has found it, and no operator has decided on it yet.
+    pub const fn is_unrecorded(&self) -> bool {
+        matches!(self.orphan_reason(), Some(OrphanReason::Unrecorded))
+    }
+
+    /// Returns true if it is known to be empty, because no replica has been allowed to start on it.
+    fn is_new(&self) -> bool {
+        self.preparation == Some(Preparation::Create)
+    }
+
+    /// Returns what a node plan says about it.
+    pub fn planned(&self) -> PlannedVolume {
+        PlannedVolume { id: self.id, epoch: self.epoch, preparation: self.preparation }
+    }
+
+    fn orphan(&mut self, since: Timestamp, reason: OrphanReason) {
+        self.usage = Usage::Orphaned { since, reason };
+    }
+}
+
+impl From<StoredTable> for VolumeTable {
+    fn from(stored: StoredTable) -> Self {
+        Self(stored.into_iter().collect())
+    }
+}
+
+impl From<VolumeTable> for StoredTable {
+    fn from(table: VolumeTable) -> Self {
+        table.0.into_iter().collect()
+    }
+}
+
+impl VolumeTable {
+    /// Returns true if no volume is known.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns all copies with their owners, by owner.
+    pub fn iter(&self) -> impl Iterator<Item = (&VolumeOwner, &VolumeRecord)> {
+        self.0.iter().flat_map(|(owner, records)| records.iter().map(move |record| (owner, record)))
+    }
+
+    /// Returns the copies of an owner, oldest first.
+    pub fn of(&self, owner: &VolumeOwner) -> &[VolumeRecord] {
+        self.0.get(owner).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the attached volumes of an owner.
+    pub fn attached(&self, owner: &VolumeOwner) -> impl Iterator<Item = &VolumeRecord> + use<'_> {
+        self.of(owner).iter().filter(|record| record.is_attached())
+    }
+
+    /// Returns the node that an owner is pinned to by its volumes.
+    pub fn pin(&self, owner: &VolumeOwner) -> Option<&Name> {
+        self.attached(owner).next().map(|record| &record.node)
+    }
+
+    /// Returns the nodes that the replicas of a service are pinned to, by index.
+    pub fn pins(&self, service: &ServiceName) -> BTreeMap<ReplicaIndex, Name> {
+        self.owners_in(service).filter_map(|owner| Some((owner.index?, self.pin(owner)?.clone()))).collect()
+    }
+
+    /// Returns an unrecorded copy that may be newer than `record`, which is one of `owner`. Any key counts for a new volume,
+    /// because its own may be misspelled.
+    pub fn rival(&self, owner: &VolumeOwner, record: &VolumeRecord) -> Option<&VolumeRecord> {
+        let unrecorded = self.of(owner).iter().filter(|other| other.is_unrecorded());
+        unrecorded.filter(|other| other.key == record.key || record.is_new()).max_by_key(|other| other.epoch)
+    }
+
+    /// Returns true if no replica may start on `record` before an operator has chosen between it and its rival.
+    fn is_contested(&self, owner: &VolumeOwner, record: &VolumeRecord) -> bool {
+        (record.usage == Usage::Attached { contested: true } || record.is_new()) && self.rival(owner, record).is_some()
+    }
+
+    /// Returns the owners with this name: the job, or the replicas of the service.
+    fn owners_in<'a>(&'a self, service: &'a ServiceName) -> impl Iterator<Item = &'a VolumeOwner> {
+        let first = VolumeOwner { service: service.clone(), index: None };
+        self.0.range(first..).map(|(owner, _)| owner).take_while(move |owner| owner.service == *service)
+    }
+
+    /// Changes the records of an owner.
+    fn edit<T>(&mut self, owner: &VolumeOwner, edit: impl FnOnce(&mut Vec<VolumeRecord>) -> T) -> T {
+        let mut records = self.of(owner).to_vec();
+        let result = edit(&mut records);
+        if records.is_empty() {
+            self.0.remove(owner);
+        } else if records != self.of(owner) {
+            self.0.insert(owner.clone(), records);
+        }
+        result
+    }
+}
+
+impl State {
+    /// Returns the owner of the volumes that `replica` uses.
+    pub fn volume_owner(&self, replica: &ReplicaId) -> VolumeOwner {
+        // The last replicas of a service or job are placed for a moment after it is gone from the spec.
+        let is_job = self.is_job(&replica.service) || !self.services.contains_key(&replica.service);
+        VolumeOwner::of(replica, is_job)
+    }
+
+    /// Returns the node that `replica` is pinned to, by its own volumes or by those of its job.
+    pub fn pinned_to(&self, replica: &ReplicaId) -> Option<&Name> {
+        if self.volumes.is_empty() {
+            return None;
+        }
+        self.volumes.pin(&self.volume_owner(replica))
+    }
+
+    /// Returns true if a job of this name is declared.
+    pub(crate) fn is_job(&self, name: &ServiceName) -> bool {
+        self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name))
+    }
+
+    /// Writes the volumes of the node's replicas into its plan.
+    pub(super) fn plan_volumes(&self, plan: &mut NodePlan) {
+        plan.recovering = self.recovery.is_some();
+        self.plan_moves(plan);
+        for (id, replica) in &mut plan.replicas {
+            let Some(planned) = plan.units.get(&replica.revision).filter(|planned| planned.unit.is_tied()) else {
+                continue;
+            };
+            let owner = self.volume_owner(id);
+            let usable = self.volumes.attached(&owner).filter(|record| {
+                record.node == plan.node
+                    && planned.unit.local_volumes().any(|key| *key == record.key)
+                    && !self.volumes.is_contested(&owner, record)
+            });
+            replica.volumes = usable.map(|record| (record.key.clone(), record.planned())).collect();
+        }
+    }
+
+    /// Returns the nodes whose plans may have changed since the volumes were `before`, and their moves `moves_before`.
+    pub(super) fn nodes_with_changed_volumes(
+        &self,
+        before: &VolumeTable,
+        moves_before: &VolumeMoves,
+    ) -> BTreeSet<Name> {
+        let owners = changed_keys(&before.0, &self.volumes.0);
+        let records = owners.flat_map(|owner| before.of(owner).iter().chain(self.volumes.of(owner)));
+        let mut nodes: BTreeSet<Name> = records.map(|record| record.node.clone()).collect();
+        if !nodes.is_empty() || *moves_before != self.moves {
+            nodes.extend(moves_before.values().chain(self.moves.values()).flat_map(VolumeMove::nodes).cloned());
+        }
+        nodes
+    }
+}

@@ -1,0 +1,62 @@
+//! The time after a restore, in which nodes may have newer data and newer plans than the state.
+//!
+//! Agents then keep their replicas with volumes as they are, whatever their plans say. The leader compares their reports with the
+//! state, and ends the recovery when nothing differs (`reconcile::recovery`).
+
+use icefield_api::StateVersion;
+use icefield_placement::ReplicaId;
+use icefield_spec::{Name, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::VolumeProblem;
+use crate::state::event::{EventDetails, VolumeEvent};
+use crate::state::{Effect, Refusal, State, VolumeRefusal};
+
+/// A recovery that is under way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovery {
+    /// The time of the restore.
+    pub since: Timestamp,
+}
+
+impl State {
+    pub(in crate::state) fn begin_recovery(&mut self, at: Timestamp) {
+        if self.spec.is_none() {
+            return;
+        }
+        // Only the disks know how these have ended.
+        self.moves.clear();
+        self.recovery = Some(Recovery { since: at });
+        self.refresh_all();
+    }
+
+    pub(super) fn end_recovery(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        unplanned: &[(ReplicaId, Name)],
+    ) -> Result<Effect, Refusal> {
+        if self.recovery.is_none() {
+            return Err(VolumeRefusal::NotRecovering.into());
+        }
+        if let Some(conflict) = self.volume_problems().find(VolumeProblem::is_conflict) {
+            return Err(VolumeRefusal::Contested { owner: conflict.owner.clone() }.into());
+        }
+        for (replica, node) in unplanned {
+            // A singleton, such as one on a Ceph device, must have stopped there before it starts where it is placed.
+            if self.is_singleton(replica) {
+                self.hold_removed(replica, node);
+                self.placed.remove(version, replica);
+            }
+        }
+        self.recovery = None;
+        self.refresh_all();
+        self.log(at, EventDetails::Volume(VolumeEvent::Recovered));
+        Ok(Effect::Basis)
+    }
+
+    fn refresh_all(&mut self) {
+        let nodes: Vec<Name> = self.nodes.keys().cloned().collect();
+        self.refresh(&nodes);
+    }
+}

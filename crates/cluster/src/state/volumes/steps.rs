@@ -1,0 +1,299 @@
+//! The commands that change volumes: those of operators, and the leader's record of what nodes report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::{OrphanReason, StateVersion, VolumeChoice, VolumeDetach, VolumeFault, VolumeOwner, VolumeRemoval};
+use icefield_placement::{Change, ChangeKind, ReplicaId};
+use icefield_plan::{Epoch, Preparation, VolumeId};
+use icefield_spec::{Name, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::attach::declared_unit;
+use super::{MoveAbort, Usage, VolumeRecord};
+use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
+use crate::state::{Effect, Refusal, State, VolumeRefusal};
+
+/// A change of volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeStep {
+    /// Gives up an owner's data, which stays on its node. The owner gets empty volumes.
+    Release {
+        /// The owner.
+        owner: VolumeOwner,
+    },
+    /// Chooses the copies on one node as their owner's data, and releases the others.
+    Use(VolumeChoice),
+    /// Allows the next release to drop a volume.
+    Detach(VolumeDetach),
+    /// Begins to delete orphaned volumes. Nothing may use them from now on.
+    Remove(VolumeRemoval),
+    /// Begins to move a replica's volumes to another node.
+    Move {
+        /// The owner.
+        owner: VolumeOwner,
+        /// The other node.
+        node: Name,
+    },
+    /// Completes a move, because the other node has a copy of each volume.
+    CompleteMove {
+        /// The replica.
+        replica: ReplicaId,
+        /// The [`super::VolumeMove::number`].
+        number: StateVersion,
+    },
+    /// Aborts a move.
+    AbortMove {
+        /// The replica.
+        replica: ReplicaId,
+        /// The [`super::VolumeMove::number`].
+        number: StateVersion,
+        /// The reason.
+        reason: MoveAbort,
+    },
+    /// Records what nodes report about their disks.
+    Sync {
+        /// The version of the state that the reports were compared with.
+        seen: StateVersion,
+        /// The changes.
+        updates: Vec<VolumeUpdate>,
+    },
+    /// Ends the recovery after a restore.
+    Resume {
+        /// The replicas with volumes that nodes have although they are not placed there, each with its node.
+        unplanned: Vec<(ReplicaId, Name)>,
+    },
+}
+
+/// A change of one copy's record that follows from its node's report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeUpdate {
+    /// Adds the record, or replaces the one with the same ID and node.
+    Put(VolumeOwner, VolumeRecord),
+    /// Drops the record of a copy that was deleted.
+    Forget(VolumeOwner, VolumeRecord),
+}
+
+impl State {
+    pub(in crate::state) fn volume_step(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        step: VolumeStep,
+    ) -> Result<Effect, Refusal> {
+        match step {
+            VolumeStep::Release { owner } => self.release_volumes(version, at, &owner),
+            VolumeStep::Use(choice) => self.use_volumes(version, at, &choice),
+            VolumeStep::Detach(detach) => self.allow_detach(at, detach),
+            VolumeStep::Remove(removal) => self.remove_volumes(&removal),
+            VolumeStep::Move { owner, node } => self.begin_move(version, at, &owner, node),
+            VolumeStep::CompleteMove { replica, number } => Ok(self.complete_move(version, at, &replica, number)),
+            VolumeStep::AbortMove { replica, number, reason } => Ok(self.abort_move(at, &replica, number, reason)),
+            VolumeStep::Sync { seen, updates } => self.check_basis(seen).map(|()| self.sync_volumes(at, updates)),
+            VolumeStep::Resume { unplanned } => self.end_recovery(version, at, &unplanned),
+        }
+    }
+
+    fn release_volumes(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        owner: &VolumeOwner,
+    ) -> Result<Effect, Refusal> {
+        let is_claim = |record: &VolumeRecord| record.is_current() || record.is_unrecorded();
+        let nodes: BTreeSet<Name> =
+            self.volumes.of(owner).iter().filter(|record| is_claim(record)).map(|record| record.node.clone()).collect();
+        if nodes.is_empty() {
+            return Err(VolumeRefusal::NoVolumes { owner: owner.clone() }.into());
+        }
+        if let Some(node) = self.in_service_on(owner) {
+            return Err(VolumeRefusal::InService { owner: owner.clone(), node: node.clone() }.into());
+        }
+        self.check_not_moving(owner)?;
+        self.volumes.edit(owner, |records| {
+            for record in records.iter_mut().filter(|record| is_claim(record)) {
+                record.orphan(at, OrphanReason::Released);
+            }
+        });
+        self.log(at, EventDetails::Volume(VolumeEvent::Released { owner: owner.clone(), nodes }));
+        self.place_again(version, at, owner, None, "its volumes were released")
+    }
+
+    /// Returns the node on which `owner` is placed with its data, if nothing keeps it from running there.
+    fn in_service_on(&self, owner: &VolumeOwner) -> Option<&Name> {
+        let node = self.volumes.pin(owner)?;
+        let stays = self.nodes.get(node).is_some_and(|record| !record.lost && !record.draining);
+        let has_data = self.volumes.attached(owner).all(|record| record.fault.is_none() && !record.is_new());
+        // After a restore, the placement may be outdated.
+        let is_placed = !self.placed_replicas(owner).is_empty() && self.recovery.is_none();
+        (stays && has_data && is_placed).then_some(node)
+    }
+
+    fn use_volumes(&mut self, version: StateVersion, at: Timestamp, choice: &VolumeChoice) -> Result<Effect, Refusal> {
+        let VolumeChoice { owner, node, .. } = choice;
+        let chosen = self.choose(choice)?;
+        self.check_not_moving(owner)?;
+        let is_chosen = |record: &VolumeRecord| record.node == *node && chosen.contains_key(&record.id);
+        let is_replaced = |record: &VolumeRecord| !is_chosen(record) && self.volumes.rival(owner, record).is_none();
+        if self.in_service_on(owner).is_some() && self.volumes.attached(owner).any(is_replaced) {
+            return Err(VolumeRefusal::HasOthers { owner: owner.clone() }.into());
+        }
+        self.volumes.edit(owner, |records| {
+            for record in records {
+                if is_chosen(record) {
+                    record.epoch = chosen[&record.id];
+                    record.preparation = Some(if record.is_new() { Preparation::Create } else { Preparation::Adopt });
+                    record.fault = None;
+                    record.usage = Usage::Attached { contested: false };
+                } else if record.is_current() || record.is_unrecorded() {
+                    let is_copy = chosen.contains_key(&record.id);
+                    record.orphan(at, if is_copy { OrphanReason::Outdated } else { OrphanReason::Released });
+                }
+            }
+        });
+        self.log(at, EventDetails::Volume(VolumeEvent::Chosen { owner: owner.clone(), node: node.clone() }));
+        self.place_again(version, at, owner, Some(node), &format!("its volumes on {node} were chosen"))
+    }
+
+    /// Returns the volumes that `choice` means, one for each key, with the epoch that makes the copy there the newest.
+    fn choose(&self, choice: &VolumeChoice) -> Result<BTreeMap<VolumeId, Epoch>, VolumeRefusal> {
+        let owner = || choice.owner.clone();
+        let node = || choice.node.clone();
+        let all = self.volumes.of(&choice.owner);
+        let is_candidate =
+            |record: &&VolumeRecord| record.usage != Usage::Removing && (record.is_attached() || !record.is_new());
+        let there = || all.iter().filter(is_candidate).filter(|record| record.node == choice.node);
+        if !there().any(|record| choice.id.is_none_or(|id| id == record.id)) {
+            return Err(VolumeRefusal::NotThere { owner: owner(), node: node() });
+        }
+        let mut chosen = BTreeMap::new();
+        for key in there().map(|record| &record.key).collect::<BTreeSet<_>>() {
+            let mut candidates: Vec<&VolumeRecord> = there().filter(|record| record.key == *key).collect();
+            if let Some(named) = candidates.iter().copied().find(|record| Some(record.id) == choice.id) {
+                candidates = vec![named];
+            }
+            // A volume that only waits for this choice has no data.
+            if candidates.len() > 1 {
+                candidates.retain(|record| !record.is_new());
+            }
+            let [record] = candidates[..] else {
+                let ids = there().filter(|record| record.key == *key).map(|record| record.id).collect();
+                return Err(VolumeRefusal::Ambiguous { owner: owner(), node: node(), key: key.clone(), ids });
+            };
+            if record.fault == Some(VolumeFault::Missing) {
+                return Err(VolumeRefusal::Faulty { owner: owner(), node: node(), fault: VolumeFault::Missing });
+            }
+            let newest =
+                all.iter().filter(|other| other.id == record.id).max_by_key(|other| other.epoch).unwrap_or(record);
+            let newer_on = match &record.fault {
+                Some(VolumeFault::SentTo(other)) => Some(other),
+                _ => (newest.epoch > record.epoch).then_some(&newest.node),
+            };
+            if let (Some(newer), false) = (newer_on, choice.allow_outdated) {
+                return Err(VolumeRefusal::Outdated { owner: owner(), node: node(), newer: newer.clone() });
+            }
+            let unit = self.spec.as_ref().and_then(|spec| declared_unit(spec, &choice.owner));
+            let is_dropped = unit.is_some_and(|unit| unit.local_volumes().all(|declared| declared != key));
+            if record.is_unrecorded() && is_dropped && !record.detachable {
+                return Err(VolumeRefusal::Undeclared { owner: owner(), key: key.clone() });
+            }
+            // A copy that was sent has the next epoch, even if no node has reported it.
+            let known = if newer_on.is_some() { newest.epoch.max(record.epoch.next()) } else { newest.epoch };
+            chosen.insert(record.id, known.next());
+        }
+        // Otherwise the owner would get an empty volume for this key.
+        let mut needed = all.iter().filter(|record| record.is_current() && !record.is_new() && !record.detachable);
+        match needed.find(|record| there().all(|other| other.key != record.key)) {
+            Some(record) => Err(VolumeRefusal::Incomplete { owner: owner(), node: node(), key: record.key.clone() }),
+            None => Ok(chosen),
+        }
+    }
+
+    /// Takes the replicas of `owner` off all nodes but `keep`, and gives it the volumes that it needs now.
+    fn place_again(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        owner: &VolumeOwner,
+        keep: Option<&Name>,
+        reason: &str,
+    ) -> Result<Effect, Refusal> {
+        let removal = |replica: ReplicaId| {
+            let from =
+                self.placed.get(&replica).map(|assignment| &assignment.node).filter(|node| Some(*node) != keep)?;
+            Some(Change { kind: ChangeKind::Remove { from: from.clone() }, replica, reason: reason.to_owned() })
+        };
+        let changes = self.placed_replicas(owner).into_iter().filter_map(removal).collect();
+        self.place(version, at, self.basis, changes)?;
+        let mut events = EventBatch::new(at);
+        self.attach_volumes(version, &[owner.service.clone()].into(), &mut events);
+        self.log_all(events);
+        Ok(Effect::Basis)
+    }
+
+    fn allow_detach(&mut self, at: Timestamp, VolumeDetach { service, key }: VolumeDetach) -> Result<Effect, Refusal> {
+        let is_it = |record: &VolumeRecord| (record.is_current() || record.is_unrecorded()) && record.key == key;
+        let owners = self.volumes.owners_in(&service).filter(|owner| self.volumes.of(owner).iter().any(is_it));
+        let owners: Vec<VolumeOwner> = owners.cloned().collect();
+        if owners.is_empty() {
+            return Err(VolumeRefusal::NoSuchKey { service, key }.into());
+        }
+        for owner in &owners {
+            self.volumes.edit(owner, |records| {
+                records.iter_mut().filter(|record| is_it(record)).for_each(|record| record.detachable = true);
+            });
+        }
+        self.log(at, EventDetails::Volume(VolumeEvent::Detachable { service, key }));
+        Ok(Effect::Basis)
+    }
+
+    fn remove_volumes(&mut self, VolumeRemoval { owner, node, id }: &VolumeRemoval) -> Result<Effect, Refusal> {
+        if self.recovery.is_some() {
+            return Err(VolumeRefusal::Recovering.into());
+        }
+        let is_meant = |record: &VolumeRecord| record.node == *node && id.is_none_or(|id| id == record.id);
+        let meant: Vec<&VolumeRecord> = self.volumes.of(owner).iter().filter(|record| is_meant(record)).collect();
+        if meant.is_empty() {
+            return Err(VolumeRefusal::NotThere { owner: owner.clone(), node: node.clone() }.into());
+        }
+        if meant.iter().all(|record| record.is_attached()) {
+            return Err(VolumeRefusal::InUse { owner: owner.clone(), node: node.clone() }.into());
+        }
+        self.volumes.edit(owner, |records| {
+            let orphans = records.iter_mut().filter(|record| is_meant(record) && !record.is_attached());
+            orphans.for_each(|record| record.usage = Usage::Removing);
+        });
+        Ok(Effect::Basis)
+    }
+
+    fn sync_volumes(&mut self, at: Timestamp, updates: Vec<VolumeUpdate>) -> Effect {
+        let mut events = EventBatch::new(at);
+        for update in updates {
+            let (VolumeUpdate::Put(owner, record) | VolumeUpdate::Forget(owner, record)) = &update;
+            let is_forgotten = matches!(update, VolumeUpdate::Forget(..));
+            let before = self.volumes.edit(owner, |records| {
+                let position = records.iter().position(|own| own.id == record.id && own.node == record.node);
+                let before = position.map(|position| records.remove(position));
+                if !is_forgotten {
+                    records.insert(position.unwrap_or(records.len()), record.clone());
+                }
+                before
+            });
+            let owner = owner.clone();
+            let key = record.key.clone();
+            let node = record.node.clone();
+            let event = match before {
+                _ if is_forgotten => VolumeEvent::Removed { owner, key, node },
+                Some(before) if before.fault != record.fault && record.is_attached() => {
+                    VolumeEvent::Checked { owner, key, node, fault: record.fault.clone() }
+                }
+                Some(before) if before.usage == record.usage => continue,
+                _ => VolumeEvent::Found { owner, key, node, epoch: record.epoch },
+            };
+            events.add(EventDetails::Volume(event));
+        }
+        self.log_all(events);
+        Effect::Basis
+    }
+}

@@ -1,0 +1,236 @@
+//! Derives the cluster's conditions from the state, the observations and the status of its parts.
+
+use std::cmp::Reverse;
+
+use icefield_api::Severity::{Page, Ticket};
+use icefield_api::{
+    Condition, ConditionKind, JobStatus, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RunOutcome,
+    ServiceStatus, Status, Trouble, TroubleKind, runaway_words,
+};
+use icefield_pki::Identity;
+use icefield_spec::{Millis, Timestamp};
+
+use crate::State;
+use crate::count::count;
+use crate::observe::Observations;
+use crate::reconcile::differences;
+
+/// The most differences from a backup that are listed.
+const MAX_DIFFERENCES: usize = 10;
+
+/// Returns all conditions, the most urgent first. `status` needs everything but them.
+pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) -> Vec<Condition> {
+    let mut all = recorded_conditions(state, seen.troubles().all(), seen.listened(), status);
+    all.extend(quorum_at_risk(seen));
+    all.extend(recovering(state, seen));
+    all.extend(status.nodes.iter().filter_map(failing_log_sink));
+    all.extend(status.services.iter().filter_map(|service| unhealthy(seen, service)));
+    all.extend(seen.findings().cloned());
+    sorted(all)
+}
+
+/// Returns the conditions that any server knows of, because they are in the replicated state.
+pub(super) fn recorded_conditions(
+    state: &State,
+    troubles: &[Trouble],
+    now: Timestamp,
+    status: &Status,
+) -> Vec<Condition> {
+    let mut all: Vec<Condition> = troubles.iter().map(|trouble| machine_condition(trouble, now)).collect();
+    all.extend(status.nodes.iter().filter_map(lost));
+    all.extend(state.volume_problems().map(|problem| {
+        let kind = if problem.is_conflict() { ConditionKind::VolumeConflict } else { ConditionKind::VolumeUnavailable };
+        Condition::new(kind, Page, format!("volume/{}", problem.owner), problem.to_string())
+    }));
+    for service in &status.services {
+        let Some(rollout) = &service.rollout else { continue };
+        all.extend(failed_rollout("service", service.name.as_str(), rollout.state, &rollout.message));
+    }
+    for base in &status.bases {
+        all.extend(failed_rollout("base", base.name.as_str(), base.rollout.state, &base.rollout.message));
+    }
+    all.extend(status.jobs.iter().filter_map(failed_job));
+    all.extend(status.jobs.iter().filter_map(|job| overdue_job(job, now)));
+    all
+}
+
+/// Sorts conditions by urgency, and keeps the first of those with one key.
+pub(super) fn sorted(mut conditions: Vec<Condition>) -> Vec<Condition> {
+    conditions.sort_by_cached_key(Condition::key);
+    conditions.dedup_by(|later, first| later.kind == first.kind && later.subject == first.subject);
+    conditions.sort_by_key(|condition| Reverse(condition.severity));
+    conditions
+}
+
+/// Returns the condition of a server that knows of no leader. It may also be cut off from a cluster that works.
+pub fn quorum_lost(server: &str) -> Condition {
+    let message = format!("quorum lost: {server} cannot reach a leader, so nothing is deployed or rescheduled");
+    Condition::new(ConditionKind::QuorumLost, Page, "cluster".into(), message)
+        .hint("running replicas go on; bring a majority of the servers back, or repair the network between them")
+}
+
+/// Returns the condition for a problem that the leader has found with a machine.
+pub fn machine_condition(Trouble { machine, since, kind }: &Trouble, now: Timestamp) -> Condition {
+    let name = machine.name();
+    let (role, effect) = match machine {
+        Identity::Server(_) => ("server", "accepts no changes"),
+        Identity::Node(_) => ("node", "gets no new replicas"),
+    };
+    let new = |kind, severity, what: String| {
+        Condition::new(kind, severity, machine.to_string(), format!("{role} {name} {what}")).since(*since)
+    };
+    match kind {
+        TroubleKind::Silent => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
+            .hint(format!("bring it back, or `icefield member remove {name}` if it is gone for good")),
+        TroubleKind::FullDisk(disk) => {
+            new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
+                .hint("free some space there")
+        }
+        TroubleKind::RunawayClock { ppm } => {
+            let what = format!("has a clock that {}, and leases allow for 2%", runaway_words(*ppm));
+            new(ConditionKind::ClockSkew, Ticket, what)
+                .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
+        }
+        TroubleKind::OldCertificate { ends } => {
+            let what = format!("has not renewed its certificate, which {}", expiry(*ends, now));
+            let has_expired = *ends <= now;
+            let hint = match machine {
+                Identity::Node(_) if has_expired => {
+                    format!(
+                        "run `icefield install` for it again, or give its agent a token of `icefield join-token create --node {name}`"
+                    )
+                }
+                _ => "see its log, and check that it reaches the servers".into(),
+            };
+            new(ConditionKind::CertificateExpiring, if has_expired { Page } else { Ticket }, what).hint(hint)
+        }
+    }
+}
+
+/// Says when a certificate expires: `expires in 3 days`.
+pub fn expiry(ends: Timestamp, now: Timestamp) -> String {
+    const DAY: u64 = 24 * 3_600_000;
+    match (ends - now).get() {
+        0 => "has expired".into(),
+        1..DAY => "expires within a day".into(),
+        left => format!("expires in {}", count(left / DAY, "day")),
+    }
+}
+
+fn quorum_at_risk(seen: &Observations) -> Option<Condition> {
+    let voters = seen.servers().values().filter(|server| server.votes);
+    let all = voters.clone().count();
+    let working = voters.filter(|server| server.silent_since().is_none() && server.disk.is_none()).count();
+    if working == all || working > all / 2 + 1 {
+        return None;
+    }
+    let message = format!("quorum at risk: only {working} of {all} servers can vote, so no other may fail");
+    Some(Condition::new(ConditionKind::QuorumAtRisk, Page, "cluster".into(), message))
+}
+
+fn recovering(state: &State, seen: &Observations) -> Option<Condition> {
+    let recovery = state.recovery?;
+    let differences = differences(state, seen);
+    let mut listed: Vec<String> = differences.iter().take(MAX_DIFFERENCES).map(ToString::to_string).collect();
+    if differences.len() > MAX_DIFFERENCES {
+        listed.push(format!("and {} more", differences.len() - MAX_DIFFERENCES));
+    }
+    let mut message = "the cluster was restored, and neither starts nor stops replicas with volumes yet".to_owned();
+    if !listed.is_empty() {
+        message += &format!(": {}", listed.join("; "));
+    }
+    let hint = "deploy the current files, choose between copies with `icefield volume use`, and accept what still differs with \
+                `icefield volume resume`";
+    Some(Condition::new(ConditionKind::Recovering, Page, "cluster".into(), message).hint(hint).since(recovery.since))
+}
+
+fn lost(node: &NodeStatus) -> Option<Condition> {
+    if node.state != NodeState::Lost {
+        return None;
+    }
+    let name = &node.name;
+    let new = |message| Condition::new(ConditionKind::NodeLost, Ticket, format!("node/{name}"), message);
+    Some(match node.returns {
+        Some(_) => new(format!("node {name} is back, but was lost too often")).hint("it gets replicas after a backoff"),
+        None => new(format!("node {name} is lost"))
+            .hint(format!("bring it back, or `icefield node remove {name}` if it is gone for good")),
+    })
+}
+
+fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {
+    let (sink, reason) = node.log_sinks.iter().find_map(|sink| Some((&sink.sink, sink.failure.as_ref()?)))?;
+    let message = format!("node {} cannot send to the log sink {sink}: {reason}", node.name);
+    Some(Condition::new(ConditionKind::LogSinkFailing, Ticket, format!("node/{}", node.name), message))
+}
+
+/// Returns the worst condition of a service's replicas.
+fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> {
+    let ServiceStatus { name, desired, healthy, .. } = service;
+    let describe = |replica: &ReplicaStatus| {
+        format!("{name}/{}: {}", replica.index, replica.message.clone().unwrap_or_else(|| replica.state.to_string()))
+    };
+    let new = |kind, severity, what: String| Condition::new(kind, severity, format!("service/{name}"), what);
+    if let Some(crashing) = service.replicas.iter().find(|replica| replica.state == ReplicaState::CrashLoop) {
+        let message = format!("{name} is in a crash loop ({})", describe(crashing));
+        let hint = format!("`icefield logs {name}/{}` may say why", crashing.index);
+        return Some(new(ConditionKind::CrashLoop, Page, message).hint(hint));
+    }
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.state == RolloutState::Progressing);
+    let is_expected = rollout.is_some_and(|rollout| rollout.from.is_none() || *healthy > 0);
+    if healthy >= desired || is_expected {
+        return None;
+    }
+    // A new leader has not heard of all nodes yet.
+    let is_known = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| seen.knows_health_of(node));
+    let failing = service.replicas.iter().filter(is_known).find(|replica| replica.state != ReplicaState::Healthy)?;
+    let cause = describe(failing);
+    Some(match healthy {
+        0 => new(ConditionKind::ServiceDown, Page, format!("{name} has no healthy replica ({cause})")),
+        _ => {
+            let message = format!("{name} has {healthy} of {desired} replicas healthy ({cause})");
+            new(ConditionKind::ServiceDegraded, Ticket, message)
+        }
+    })
+}
+
+fn failed_rollout(object: &str, name: &str, state: RolloutState, reason: &str) -> Option<Condition> {
+    let outcome = match state {
+        RolloutState::Failed => "has failed",
+        RolloutState::RollingBack => "is being rolled back",
+        RolloutState::RolledBack => "was rolled back",
+        RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => return None,
+    };
+    let message = format!("the rollout of {name} {outcome}: {reason}");
+    Some(Condition::new(ConditionKind::RolloutFailed, Ticket, format!("{object}/{name}"), message))
+}
+
+fn failed_job(job: &JobStatus) -> Option<Condition> {
+    let name = &job.name;
+    // A run of another revision says nothing about a job that runs once.
+    let is_current = |revision| revision == job.revision || job.schedule.is_some();
+    let run = job.last.as_ref().filter(|run| run.outcome == Some(RunOutcome::Failed) && is_current(run.revision))?;
+    let message = format!("run {} of the job {name} has failed: {}", run.number, run.message);
+    let condition = Condition::new(ConditionKind::JobFailed, Ticket, format!("job/{name}"), message);
+    Some(Condition { since: run.ended, ..condition.hint(format!("see `icefield job history {name}`")) })
+}
+
+fn overdue_job(job: &JobStatus, now: Timestamp) -> Option<Condition> {
+    /// The time that an attempt may wait for a node.
+    const MAX_PENDING: Millis = Millis::new(10_000);
+    let name = &job.name;
+    let run = job.run.as_ref()?;
+    let is_pending = run.open().is_some_and(|attempt| attempt.node.is_none() && now - attempt.began >= MAX_PENDING);
+    let what = if is_pending {
+        job.message.as_deref().unwrap_or("fits on no node")
+    } else if job.schedule.as_ref()?.timetable().ok()?.after(run.asked)? <= now {
+        "has not finished, and the next one was skipped"
+    } else {
+        return None;
+    };
+    let message = format!("run {} of the job {name} {what}", run.number);
+    Some(
+        Condition::new(ConditionKind::JobOverdue, Ticket, format!("job/{name}"), message)
+            .since(run.asked)
+            .hint(format!("`icefield job cancel {name}` ends it")),
+    )
+}

@@ -1,0 +1,91 @@
+//! The certificates with which gateways serve websites. They come from users or public CAs, not from the cluster's own CA.
+
+use std::sync::Arc;
+
+use icefield_spec::{Millis, Timestamp};
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
+use x509_parser::time::ASN1Time;
+
+/// A certificate chain with its private key.
+#[derive(Debug)]
+pub struct SiteCertificate {
+    /// The chain and the key, for rustls.
+    pub key: Arc<CertifiedKey>,
+    /// The DNS names of its first certificate, in lower case.
+    pub names: Vec<String>,
+    /// The start of its validity.
+    pub not_before: Timestamp,
+    /// The end of its validity.
+    pub not_after: Timestamp,
+}
+
+/// The reason why a text cannot serve as a certificate. It has nothing of the text, which may hold a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SiteCertificateError {
+    /// The text has no certificate.
+    #[error("it has no certificate as PEM")]
+    NoCertificate,
+    /// The text has no private key.
+    #[error("it has no private key as PEM")]
+    NoKey,
+    /// The key and the certificate do not match.
+    #[error("its private key does not belong to its first certificate")]
+    OtherKey,
+    /// Its validity has ended.
+    #[error("it has expired")]
+    Expired,
+    /// Its validity has not begun.
+    #[error("it is not valid yet")]
+    NotYetValid,
+}
+
+impl SiteCertificate {
+    /// Reads a chain and its private key, in any order.
+    ///
+    /// # Errors
+    /// One of both is missing, or they do not match.
+    pub fn from_pem(pem: &str) -> Result<Self, SiteCertificateError> {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect();
+        let leaf = chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
+        let (_, leaf) = leaf.ok_or(SiteCertificateError::NoCertificate)?;
+        let alternatives = leaf.subject_alternative_name().ok().flatten();
+        let names =
+            alternatives.into_iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
+                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                _ => None,
+            });
+        let time = |time: ASN1Time| Timestamp::from_millis(u64::try_from(time.timestamp()).unwrap_or(0) * 1_000);
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| SiteCertificateError::NoKey)?;
+        let key = CertifiedKey::from_der(chain.clone(), key, &ring::default_provider());
+        Ok(Self {
+            key: Arc::new(key.map_err(|_| SiteCertificateError::OtherKey)?),
+            names: names.collect(),
+            not_before: time(leaf.validity().not_before),
+            not_after: time(leaf.validity().not_after),
+        })
+    }
+
+    /// Checks that it is valid at `now`.
+    ///
+    /// # Errors
+    /// It has expired, or is not valid yet.
+    pub fn check(&self, now: Timestamp) -> Result<(), SiteCertificateError> {
+        if now < self.not_before {
+            return Err(SiteCertificateError::NotYetValid);
+        }
+        if now > self.not_after {
+            return Err(SiteCertificateError::Expired);
+        }
+        Ok(())
+    }
+
+    /// Returns true if less than two weeks and less than a sixth of its lifetime are left. ACME renews with a third left.
+    pub fn expires_soon(&self, now: Timestamp) -> bool {
+        const TWO_WEEKS: Millis = Millis::new(14 * 24 * 3_600_000);
+        self.not_after - now < TWO_WEEKS.min((self.not_after - self.not_before) / 6)
+    }
+}

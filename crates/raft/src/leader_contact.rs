@@ -1,0 +1,87 @@
+//! A follower's view of its leader's silence, corrected for its own stalls.
+//!
+//! On a busy or suspended machine, a follower misses heartbeats that were sent in time, or that an equally starved leader sends a
+//! moment later. Raft's timers would start an election then. So silence is counted in ticks, which a stall drops, as etcd does. And
+//! a server that has lately been scheduled late waits longer (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More
+//! Accurate Failure Detection", 2018).
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::timings::Timings;
+use super::types::{Raft, Vote};
+
+/// The extra wait for each unit of time that a tick was late.
+const PENALTY_FACTOR: u32 = 4;
+/// The longest extra wait. It bounds the failover on a machine that is always busy.
+const MAX_PENALTY: Duration = Duration::from_secs(3);
+/// The part of the extra wait that remains after a tick. With the default timings, it halves in five seconds.
+const PENALTY_DECAY: f64 = 0.99;
+
+/// This server's contact with its leader.
+#[derive(Debug)]
+pub(super) struct LeaderContact {
+    silence: Mutex<Silence>,
+    /// True while the leader has been silent for so long that it does not count as known.
+    is_silent: watch::Sender<bool>,
+    timings: Timings,
+}
+
+#[derive(Debug, Default)]
+struct Silence {
+    /// The time since the leader's last message, without the time in which this process did not run.
+    observed: Duration,
+    /// The extra time to wait because of this server's recent stalls.
+    penalty: Duration,
+}
+
+impl LeaderContact {
+    pub(super) fn new(timings: Timings) -> Self {
+        Self { silence: Mutex::default(), is_silent: watch::Sender::new(false), timings }
+    }
+
+    /// Notes the arrival of a message with this vote, unless a former leader has sent it.
+    pub(super) fn note(&self, raft: &Raft, vote: &Vote) {
+        if *vote >= raft.metrics().borrow_watched().vote {
+            self.lock().observed = Duration::ZERO;
+            self.set_silent(false);
+        }
+    }
+
+    /// Returns true if the leader's silence is too long to be this server's own fault.
+    pub(super) fn is_missing(&self) -> bool {
+        let silence = self.lock();
+        silence.observed >= self.timings.lease + silence.penalty
+    }
+
+    /// Returns a receiver that is true while the leader is silent.
+    pub(super) fn silence(&self) -> watch::Receiver<bool> {
+        self.is_silent.subscribe()
+    }
+
+    /// Counts ticks for as long as it is polled.
+    pub(super) async fn run(self: Arc<Self>) {
+        let Timings { heartbeat, lease, election, .. } = self.timings;
+        loop {
+            let due = Instant::now() + heartbeat;
+            sleep(heartbeat).await;
+            let mut silence = self.lock();
+            silence.observed += heartbeat;
+            let penalty = (due.elapsed() * PENALTY_FACTOR).min(MAX_PENALTY);
+            silence.penalty = silence.penalty.mul_f64(PENALTY_DECAY).max(penalty);
+            self.set_silent(silence.observed > lease + election + silence.penalty);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Silence> {
+        self.silence.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_silent(&self, is_silent: bool) {
+        self.is_silent.send_if_modified(|before| std::mem::replace(before, is_silent) != is_silent);
+    }
+}

@@ -1,0 +1,145 @@
+//! Decides which conditions fire, and what a receiver has to be told of them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use icefield_api::{Condition, ConditionKind};
+use tokio::time::Instant;
+
+/// The time that a condition must last before it fires, and be absent before it is resolved. It hides restarts and failovers.
+const HOLD: Duration = Duration::from_secs(10);
+/// The most conditions that a receiver knows as firing. Further ones wait until others are resolved.
+const MAX_FIRING: usize = 200;
+
+/// The conditions that are pending or firing.
+pub(super) struct Debounce(BTreeMap<(ConditionKind, String), Tracked>);
+
+struct Tracked {
+    condition: Condition,
+    is_firing: bool,
+    first_seen: Instant,
+    last_seen: Instant,
+}
+
+/// Returns true if conditions of this kind come from measurements, and so have lasted for a while already.
+const fn is_measured(kind: ConditionKind) -> bool {
+    matches!(kind, ConditionKind::HighErrorRate | ConditionKind::ErrorBudgetBurn)
+}
+
+impl Debounce {
+    /// Starts with the conditions that an earlier leader has reported as firing.
+    pub(super) fn new(firing: impl Iterator<Item = Condition>, now: Instant) -> Self {
+        let track = |condition: Condition| {
+            (condition.key(), Tracked { condition, is_firing: true, first_seen: now, last_seen: now })
+        };
+        Self(firing.map(track).collect())
+    }
+
+    /// Takes the present conditions. Until this leader `has_measurements`, the absence of measured ones means nothing.
+    pub(super) fn update(&mut self, present: Vec<Condition>, has_measurements: bool, now: Instant) {
+        for condition in present {
+            let key = condition.key();
+            let (was_firing, first_seen) = self.0.get(&key).map_or((false, now), |old| (old.is_firing, old.first_seen));
+            let is_firing = was_firing || is_measured(condition.kind) || now - first_seen >= HOLD;
+            self.0.insert(key, Tracked { condition, is_firing, first_seen, last_seen: now });
+        }
+        self.0.retain(|(kind, _), tracked| {
+            let is_unknown = is_measured(*kind) && !has_measurements;
+            tracked.last_seen == now || tracked.is_firing && (is_unknown || now - tracked.last_seen < HOLD)
+        });
+    }
+
+    /// Returns the conditions that fire, the most urgent first.
+    pub(super) fn firing(&self) -> Vec<Condition> {
+        let firing = self.0.values().filter(|tracked| tracked.is_firing);
+        let mut firing: Vec<Condition> = firing.map(|tracked| tracked.condition.clone()).collect();
+        firing.sort_by_key(|condition| Reverse(condition.severity));
+        firing
+    }
+}
+
+/// The content of a notification.
+#[derive(Debug, PartialEq)]
+pub(super) struct Difference {
+    pub(super) firing: Vec<Condition>,
+    pub(super) resolved: Vec<Condition>,
+    /// All that the receiver knows as firing afterwards.
+    pub(super) known: Vec<Condition>,
+}
+
+impl Difference {
+    /// Returns what a receiver that knows `known` must be told while `firing` fire; `None` if nothing.
+    pub(super) fn between(known: &[Condition], firing: &[Condition]) -> Option<Self> {
+        let mut unmatched: BTreeMap<_, &Condition> = known.iter().map(|known| (known.key(), known)).collect();
+        let matched: Vec<_> = firing.iter().map(|condition| (condition, unmatched.remove(&condition.key()))).collect();
+        let mut room = MAX_FIRING.saturating_sub(known.len() - unmatched.len());
+        let resolved = unmatched.into_values().cloned().collect();
+        let mut difference = Self { firing: Vec::new(), resolved, known: Vec::new() };
+        for (condition, before) in matched {
+            if before.is_none() {
+                let Some(left) = room.checked_sub(1) else { continue };
+                room = left;
+            }
+            if before.is_none_or(|before| before.severity != condition.severity) {
+                difference.firing.push(condition.clone());
+            }
+            difference.known.push(condition.clone());
+        }
+        (!difference.firing.is_empty() || !difference.resolved.is_empty()).then_some(difference)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::Severity;
+
+    use super::*;
+
+    fn lost(node: usize) -> Condition {
+        Condition::new(ConditionKind::NodeLost, Severity::Ticket, format!("node/n{node}"), "is lost".into())
+    }
+
+    #[test]
+    fn a_condition_fires_once_it_has_lasted_and_is_resolved_once_it_has_stayed_away() {
+        let start = Instant::now();
+        let mut debounce = Debounce::new(std::iter::empty(), start);
+        let mut fires = |second, is_present: bool| {
+            debounce.update(vec![lost(1); usize::from(is_present)], true, start + Duration::from_secs(second));
+            !debounce.firing().is_empty()
+        };
+        let steps = [(0, true), (8, false), (9, true), (18, true), (19, true), (20, false), (28, false), (29, false)];
+        let fired = steps.map(|(second, is_present)| fires(second, is_present));
+        assert_eq!(fired, [false, false, false, false, true, true, true, false]);
+    }
+
+    #[test]
+    fn a_new_leader_resolves_nothing_that_it_has_not_measured_yet() {
+        let start = Instant::now();
+        let burning = Condition { kind: ConditionKind::ErrorBudgetBurn, ..lost(1) };
+        let mut debounce = Debounce::new([lost(1), burning.clone()].into_iter(), start);
+        debounce.update(Vec::new(), false, start + HOLD * 3);
+        assert_eq!(debounce.firing(), [burning]);
+        debounce.update(Vec::new(), true, start + HOLD * 4);
+        assert_eq!(debounce.firing(), []);
+    }
+
+    #[test]
+    fn a_receiver_hears_of_beginnings_ends_and_new_severities_but_not_of_new_words() {
+        let reworded = Condition { message: "is still lost".into(), ..lost(1) };
+        assert_eq!(Difference::between(&[lost(1)], &[reworded]), None);
+        let urgent = Condition { severity: Severity::Page, ..lost(1) };
+        let firing = vec![urgent, lost(3)];
+        let expected = Difference { firing: firing.clone(), resolved: vec![lost(2)], known: firing.clone() };
+        assert_eq!(Difference::between(&[lost(1), lost(2)], &firing), Some(expected));
+    }
+
+    #[test]
+    fn a_flood_is_cut_off_and_resolves_nothing_that_still_fires() {
+        let flood: Vec<Condition> = (0..1_000).map(lost).collect();
+        let difference = Difference::between(&[lost(999)], &flood).unwrap();
+        assert_eq!((difference.known.len(), difference.resolved.len()), (MAX_FIRING, 0));
+        assert!(difference.known.contains(&lost(999)));
+        assert_eq!(Difference::between(&difference.known, &flood), None);
+    }
+}

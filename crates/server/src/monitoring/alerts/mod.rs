@@ -1,0 +1,196 @@
+//! Sends conditions to the receivers of alerts.
+//!
+//! The leader compares the conditions that fire with those that each receiver knows, and sends the difference in one notification.
+//! It records that only after the delivery, so an election may repeat an alert, but loses none. A lost quorum has no leader to
+//! report it, so each server does. A cluster that is gone altogether is noticed by its dead man's switch.
+
+mod debounce;
+mod deliver;
+mod ledger;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{Alert, Condition, ConditionKind, EventKind, SCHEMA};
+use icefield_cluster::observe::FindingSource;
+use icefield_cluster::view;
+use icefield_raft::Leader;
+use icefield_spec::{AlertReceiver, Revision};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use self::debounce::{Debounce, Difference};
+pub(crate) use self::deliver::run_program;
+use self::deliver::{describe, send};
+use self::ledger::Ledger;
+use super::add_event;
+use crate::http::App;
+
+/// The shortest time between two evaluations of the conditions.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The time without a leader after which a server reports a lost quorum. An election takes far less.
+const NO_LEADER: Duration = Duration::from_secs(15);
+/// The first and the longest pause before a failed delivery is repeated.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
+/// The time between two requests to the dead man's switch.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Sends the alerts of one term.
+pub(super) async fn notify(app: &Arc<App>) {
+    // The state has what earlier leaders have sent only once this one is confirmed.
+    let state = loop {
+        match app.state().await {
+            Ok(state) => break state,
+            Err(_) => sleep(INTERVAL).await,
+        }
+    };
+    let inherited = state.notified.values().flat_map(|firing| firing.iter().cloned());
+    let mut debounce = Debounce::new(inherited, Instant::now());
+    drop(state);
+    let firing = watch::Sender::new(debounce.firing());
+    let mut deliveries = Deliveries::default();
+    loop {
+        let start = Instant::now();
+        let receivers = receivers(app).await;
+        if !receivers.is_empty()
+            && let Ok(state) = app.state().await
+            && let Ok(status) = app.status(state).await
+        {
+            let is_measured = app.leading.look(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
+            debounce.update(status.conditions, is_measured, Instant::now());
+            firing.send_replace(debounce.firing());
+        }
+        deliveries.follow(app, receivers, &firing, Ledger::Replicated);
+        // The status of a large fleet takes a while.
+        sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER * 4)).await;
+    }
+}
+
+/// Reports a lost quorum and its return, for as long as the future is awaited. Every server does this.
+pub(super) async fn watch_quorum(app: &Arc<App>) {
+    let firing = watch::Sender::new(Vec::new());
+    let mut deliveries = Deliveries::default();
+    let mut led = Instant::now();
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let leader = app.group.leader().borrow().clone();
+        let has_leader = match leader {
+            Leader::Nobody => false,
+            Leader::Other(_) => true,
+            Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER / 3),
+        };
+        if has_leader {
+            led = Instant::now();
+        }
+        let is_lost = led.elapsed() >= NO_LEADER;
+        if is_lost == firing.borrow().is_empty() {
+            let condition = is_lost.then(|| view::quorum_lost(&format!("server {}", app.group.name())));
+            firing.send_replace(condition.into_iter().collect());
+        }
+        // After a restart, an earlier alert stands until one of the two is certain.
+        if has_leader || is_lost {
+            deliveries.follow(app, receivers(app).await, &firing, Ledger::Local);
+        }
+    }
+}
+
+/// Tells the dead man's switch during one term that the cluster has a leader with a quorum.
+pub(super) async fn ping(app: &Arc<App>) {
+    let mut is_failing = false;
+    loop {
+        let switch = app.group.state().await.spec.as_ref().and_then(|spec| spec.telemetry().dead_mans_switch);
+        let Some(switch) = switch else {
+            sleep(INTERVAL).await;
+            continue;
+        };
+        if app.state().await.is_ok() {
+            let sent = app.monitoring.outside.post(app, &switch, &switch.url, b"{}".to_vec()).await;
+            if let (Err(error), false) = (&sent, is_failing) {
+                add_event(app, EventKind::Alert, "alerts".into(), format!("the dead man's switch fails: {error}"))
+                    .await;
+            }
+            is_failing = sent.is_err();
+        }
+        sleep(PING_INTERVAL).await;
+    }
+}
+
+async fn receivers(app: &App) -> BTreeMap<Revision, AlertReceiver> {
+    let state = app.group.state().await;
+    let declared = state.spec.iter().flat_map(|spec| spec.telemetry().alerts);
+    declared.map(|receiver| (Revision::of(&receiver), receiver)).collect()
+}
+
+/// A task for each receiver, so that one that fails delays no other. Dropping this ends them.
+#[derive(Default)]
+struct Deliveries(BTreeMap<Revision, JoinSet<()>>);
+
+impl Deliveries {
+    /// Starts and ends tasks so that exactly `receivers` have one.
+    fn follow(
+        &mut self,
+        app: &Arc<App>,
+        receivers: BTreeMap<Revision, AlertReceiver>,
+        firing: &watch::Sender<Vec<Condition>>,
+        ledger: Ledger,
+    ) {
+        self.0.retain(|hash, _| receivers.contains_key(hash));
+        for (hash, receiver) in receivers {
+            self.0.entry(hash).or_insert_with(|| {
+                let mut task = JoinSet::new();
+                task.spawn(deliver(Arc::clone(app), receiver, firing.subscribe(), ledger));
+                task
+            });
+        }
+    }
+}
+
+/// Keeps one receiver up to date. A failed delivery is repeated with the conditions of that later time.
+async fn deliver(app: Arc<App>, receiver: AlertReceiver, mut firing: watch::Receiver<Vec<Condition>>, ledger: Ledger) {
+    let state = app.group.state().await;
+    let Some(cluster) = state.spec.as_ref().map(|spec| spec.cluster.clone()) else { return };
+    drop(state);
+    let hash = Revision::of(&receiver);
+    let mut known = ledger.read(&app, hash).await;
+    let mut backoff = MIN_BACKOFF;
+    loop {
+        let difference = Difference::between(&known, &firing.borrow_and_update());
+        let Some(Difference { firing: begun, resolved, known: next }) = difference else {
+            if firing.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        let text = text(&begun, &resolved);
+        let alert =
+            Alert { schema: SCHEMA, at: app.clock.now(), cluster: cluster.clone(), firing: begun, resolved, text };
+        if let Err(error) = send(&app, &receiver, &alert).await {
+            let message = format!("an alert by {} has failed, and is retried: {error}", describe(&receiver));
+            tracing::warn!("{message}");
+            if backoff == MIN_BACKOFF && ledger == Ledger::Replicated {
+                add_event(&app, EventKind::Alert, "alerts".into(), message).await;
+            }
+            sleep(backoff).await;
+            backoff = (backoff * 4).min(MAX_BACKOFF);
+            continue;
+        }
+        known = next;
+        backoff = MIN_BACKOFF;
+        ledger.write(&app, hash, known.clone()).await;
+    }
+}
+
+fn text(firing: &[Condition], resolved: &[Condition]) -> String {
+    let firing = firing.iter().map(|condition| format!("{}: {condition}", condition.severity));
+    let resolved = resolved.iter().map(|condition| format!("resolved: {}", condition.message));
+    firing.chain(resolved).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the kinds of a notification's conditions, for the subject of an e-mail.
+fn kinds(conditions: &[Condition]) -> String {
+    let kinds: BTreeSet<ConditionKind> = conditions.iter().map(|condition| condition.kind).collect();
+    kinds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

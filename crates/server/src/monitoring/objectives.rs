@@ -1,0 +1,95 @@
+//! Judges the objectives of services.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_api::{Condition, ConditionKind, EventKind, ObjectiveStatus, Severity};
+use icefield_metrics::history::Points;
+use icefield_metrics::indicators::{ServiceHistory, alert_column};
+use icefield_metrics::recorder::Subject;
+use icefield_spec::{Millis, Name, ServiceName, Spec};
+
+use super::{add_event, now};
+use crate::http::App;
+
+/// The severity of each objective at its last judgement in this term; `None` if its budget does not burn too fast.
+#[derive(Default)]
+pub(super) struct Objectives(BTreeMap<(ServiceName, Name), Option<Severity>>);
+
+impl Objectives {
+    /// Adds the severities to the rows of their services, so that the next leader repeats no event.
+    pub(super) fn store_in(&self, rows: &mut BTreeMap<String, Points>) {
+        for ((service, name), severity) in &self.0 {
+            if let Some(row) = rows.get_mut(&Subject::Service(service).key()) {
+                let (column, value) = alert_column(name, *severity);
+                row.columns.insert(column, vec![value]);
+            }
+        }
+    }
+
+    /// Judges all objectives, and adds an event for each change. Returns the conditions of those whose budget burns too fast.
+    pub(super) async fn judge(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
+        let time = now(app);
+        let judged = app.monitoring.history.with(move |history| {
+            let mut judged = Vec::new();
+            for (name, service) in spec.services.iter().filter(|(_, service)| !service.objectives.is_empty()) {
+                let past = ServiceHistory::read(history, (name, service), 0, time)?;
+                let each = service
+                    .objectives
+                    .iter()
+                    .map(|(own, objective)| (name.clone(), past.judge(own, objective), past.last_alert(own)));
+                judged.extend(each);
+            }
+            Ok(judged)
+        });
+        let before = std::mem::take(&mut self.0);
+        let mut conditions = Vec::new();
+        for (service, status, stored) in judged.await.unwrap_or_default() {
+            let message = describe(&service, &status);
+            let key = (service.clone(), status.name.clone());
+            if before.get(&key).copied().unwrap_or(stored) != status.alert {
+                let event = status.alert.map_or_else(|| message.clone(), |severity| format!("{severity}: {message}"));
+                add_event(app, EventKind::Objective, format!("service {service}"), event).await;
+            }
+            if let Some(severity) = status.alert {
+                let subject = format!("objective/{service}/{}", status.name);
+                let condition = Condition::new(ConditionKind::ErrorBudgetBurn, severity, subject, message);
+                conditions.push(condition.hint(format!("see `icefield kpi {service}`")));
+            }
+            self.0.insert(key, status.alert);
+        }
+        conditions
+    }
+
+    /// Returns the highest severity of each service's objectives.
+    pub(super) fn by_service(&self) -> BTreeMap<ServiceName, Severity> {
+        let mut highest = BTreeMap::new();
+        for ((service, _), severity) in self.0.iter().filter_map(|(key, severity)| Some((key, (*severity)?))) {
+            highest.entry(service.clone()).and_modify(|most| *most = severity.max(*most)).or_insert(severity);
+        }
+        highest
+    }
+}
+
+fn describe(service: &ServiceName, status: &ObjectiveStatus) -> String {
+    let ObjectiveStatus { name, declared, budget_left, burn_rate, lasts, alert, .. } = status;
+    let goal = format!("its objective {name} ({})", declared.objective);
+    let left = match *budget_left > 0.0 {
+        true => format!("{:.0}% of its error budget is left", budget_left * 100.0),
+        false => "its error budget is used up".to_owned(),
+    };
+    match (alert, lasts) {
+        (None, _) => format!("{service} is back on course for {goal}; {left}"),
+        (Some(_), Some(lasts)) => format!(
+            "{service} is about to miss {goal}; {left}, and lasts {} at {burn_rate:.1} times the allowed pace",
+            roughly(*lasts)
+        ),
+        (Some(_), None) => format!("{service} misses {goal}, at {burn_rate:.1} times the allowed pace; {left}"),
+    }
+}
+
+/// Rounds a time down to whole hours, minutes or seconds.
+fn roughly(time: Millis) -> Millis {
+    let unit = [3_600_000, 60_000].into_iter().find(|unit| time.get() >= 2 * unit).unwrap_or(1_000);
+    Millis::new(time.get() / unit * unit)
+}

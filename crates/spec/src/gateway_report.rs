@@ -1,0 +1,50 @@
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::ServiceName;
+
+/// The file in which a gateway tells its agent of its requests.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct GatewayReport {
+    /// The start of the worker process, in milliseconds since 1970. Each worker counts from zero.
+    pub worker: u64,
+    /// The requests on the routes to each service.
+    pub services: BTreeMap<ServiceName, RoutedRequests>,
+}
+
+/// A number of requests, as their clients saw them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RoutedRequests {
+    /// All requests that got a response.
+    pub requests: u64,
+    /// Those whose response had a status from 500 to 599, whether from a replica or from the gateway.
+    pub errors: u64,
+}
+
+impl GatewayReport {
+    /// The file's name in the gateway's working directory.
+    pub const FILE: &str = "requests.json";
+
+    /// Returns the requests of each service since the `earlier` report.
+    pub fn since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (&'a ServiceName, RoutedRequests)> {
+        self.services.iter().map(|(service, now)| {
+            let before = earlier.services.get(service).filter(|before| before.requests <= now.requests);
+            let before = before.filter(|_| earlier.worker == self.worker).copied().unwrap_or_default();
+            let errors = now.errors.saturating_sub(before.errors);
+            (service, RoutedRequests { requests: now.requests - before.requests, errors })
+        })
+    }
+}
+
+impl RoutedRequests {
+    /// Returns the sum of both.
+    #[must_use]
+    pub const fn plus(self, other: Self) -> Self {
+        Self {
+            requests: self.requests.saturating_add(other.requests),
+            errors: self.errors.saturating_add(other.errors),
+        }
+    }
+}

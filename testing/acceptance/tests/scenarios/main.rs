@@ -1,0 +1,94 @@
+//! The scenarios of the acceptance suite, and tests of its machines.
+
+mod conditions;
+mod vps;
+
+use icefield_acceptance::{Machine, Network, Operation, Scenario, Target, wait_for};
+use icefield_lab::require;
+
+fn run(operations: impl IntoIterator<Item = Operation>) {
+    let mut scenario = Scenario::start();
+    for operation in operations {
+        scenario.perform(operation);
+    }
+}
+
+#[test]
+fn an_application_survives_power_cuts_and_a_restore() {
+    run([
+        Operation::RotateSecret,
+        Operation::CrashingRelease,
+        Operation::Drain(Target::Other),
+        Operation::PowerCut(Target::Database),
+        Operation::Blackout,
+        Operation::Restore,
+        Operation::RotateCa,
+    ]);
+}
+
+#[test]
+fn a_power_cut_loses_what_was_not_flushed() {
+    let mut machine = Machine::new(&Network::new(), "one");
+    // Anybody on the host may flush all disks at the wrong moment.
+    wait_for("a power cut that loses data", || {
+        machine.shell().run("rm -f flushed cached; echo data > flushed; sync flushed .; echo data > cached");
+        machine.power_off();
+        machine.power_on();
+        assert_eq!(machine.shell().run("cat flushed"), "data\n");
+        machine.shell().try_run("! grep data cached")
+    });
+}
+
+#[test]
+fn containers_run_inside_a_machine() {
+    require::programs(&["podman", "/bin/busybox"]);
+    let machine = Machine::new(&Network::new(), "one");
+    let shell = machine.shell();
+    shell.run("tar -C /bin -c busybox | podman import - busybox");
+    let links = shell.run("systemd-run --pipe podman run --rm --pids-limit -1 busybox /busybox ip link");
+    assert!(links.contains("eth0"), "{links}");
+
+    shell.run(
+        "mkdir -p guest/usr guest/etc
+        cp /etc/os-release /etc/machine-id /etc/passwd /etc/group guest/etc
+        cp -P /bin /sbin /lib /lib64 guest
+        systemd-run --unit guest --property Delegate=yes systemd-nspawn --boot --directory /root/guest --bind-ro /usr \\
+            --private-users=131072 --private-users-ownership=chown --private-network --register=no --keep-unit",
+    );
+    wait_for("systemd in a user namespace", || shell.try_run("journalctl --unit guest | grep 'Reached.*Multi-User'"));
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_database_keeps_its_writes_through_mistakes_and_gray_failures() {
+        run([
+            Operation::RenameVolume,
+            Operation::RestoreAfterMove,
+            Operation::ChangeAddress(Target::Leader),
+            Operation::StallLeaderDisk,
+            Operation::HideVolumes,
+            Operation::SuspendAgent,
+            Operation::UndeclareDatabaseNode,
+            Operation::LoseQuorum(Target::Other),
+            Operation::LateCrash,
+            Operation::Rollback,
+        ]);
+    }
+
+    #[test]
+    fn an_application_survives_all_operations_with_seed_1() {
+        run(Operation::shuffled(1));
+    }
+
+    #[test]
+    fn an_application_survives_all_operations_with_seed_2() {
+        run(Operation::shuffled(2));
+    }
+
+    #[test]
+    fn an_application_survives_all_operations_with_seed_3() {
+        run(Operation::shuffled(3));
+    }
+}
