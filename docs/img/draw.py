@@ -156,7 +156,7 @@ def draw_bad_release():
             happened = icefield(*rollouts)
         finally:
             icefield("dev", "--stop")
-    picture = Picture("A release with a mistake is tried on one replica, and rolled back. The others serve all the time.")
+    picture = Picture("A release with a mistake is tried on an extra replica, and rolled back. The others serve all the time.")
     picture.text(MARGIN, picture.y, "web.py now has a mistake: SELECT txt FROM notes")
     picture.y += LINE
     length = samples[-1][0]
@@ -165,14 +165,16 @@ def draw_bad_release():
     def at(moment):
         return MARGIN + 60 + moment * scale
 
-    for name in sorted(samples[0][1]):
+    for name in sorted({name for _, running in samples for name in running}):
         picture.text(MARGIN, picture.y + 17, name)
         pieces = []  # [kind, begin, end]
         for moment, running in samples:
-            replica = running[name]
+            replica = running.get(name)
+            if replica is None:
+                continue
             kind = "new" if replica["revision"] != good else "old" if replica["state"] == "healthy" else replica["state"]
             if not pieces or pieces[-1][0] != kind:
-                pieces.append([kind, pieces[-1][2] if pieces else 0, moment])
+                pieces.append([kind, pieces[-1][2] if pieces else moment, moment])
             pieces[-1][2] = moment
         for kind, begin, end in pieces:
             known = {"old": (GREEN, "old release"), "new": (RED, "new release: GET / answers 500")}
