@@ -82,10 +82,10 @@ fn service_state(service: &ServiceStatus) -> FollowState {
         (None, RolloutState::Progressing | RolloutState::RollingBack) => {
             FollowState::Done(format!("{name} goes to another revision, which starts all its replicas anew"))
         }
-        // An extra replica may still be stopping.
-        (None, _) => {
-            FollowState::Done(format!("{name} is restarted: {} healthy", service.healthy.min(service.desired)))
+        (None, _) if service.replicas.len() > service.desired as usize => {
+            FollowState::Waiting(format!("{name}: waits for its extra replicas to stop"))
         }
+        (None, _) => FollowState::Done(format!("{name} is restarted: {} healthy", service.healthy)),
     }
 }
 
@@ -101,5 +101,19 @@ fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> FollowState {
             FollowState::Failed(format!("{replica} ended {} times{because}", row.restarts))
         }
         state => FollowState::Waiting(format!("{replica} is {state}{because}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::progress::tests::{HEALTHY, status};
+
+    #[test]
+    fn a_restart_is_not_done_while_its_surge_replica_exists() {
+        let mut service = status([HEALTHY, HEALTHY], RolloutState::Done).services.remove(0);
+        assert!(matches!(service_state(&service), FollowState::Done(_)));
+        service.desired = 1;
+        assert!(matches!(service_state(&service), FollowState::Waiting(_)));
     }
 }
