@@ -229,8 +229,8 @@ impl Workload<'_> {
 
 /// Renders a template once for all replicas. Refuses it unless two replicas that differ as much as they can get the same text.
 pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings: &mut Findings) -> String {
-    let references = template::references(text).unwrap_or_default();
-    let reason = match data.map(|data| template::render(text, data)) {
+    let references = icefield_template::references(text).unwrap_or_default();
+    let reason = match data.map(|data| icefield_template::render(text, data)) {
         _ if references.iter().any(|reference| matches!(reference, template::Reference::Secret(_))) => {
             "has a secret, whose value is not known here; give the secret as a variable or as a file of its own".into()
         }

@@ -1,5 +1,6 @@
 use icefield_plan::NodePlan;
 use icefield_spec::Spec;
+use icefield_spec::template::Renderer;
 use icefield_tsn::{Schedule, Switch};
 
 use crate::fleet::{Fleet, json};
@@ -15,12 +16,13 @@ pub struct Emitter<'a> {
 }
 
 impl<'a> Emitter<'a> {
-    /// Prepares to write `plans`, which must be all node plans of `spec`.
+    /// Prepares to write `plans`, which must be all node plans of `spec`. `render` is the template engine: agents link
+    /// this crate, so it must not depend on one.
     ///
     /// # Errors
     /// Fails if the target cannot express a service of the spec or of a plan.
-    pub fn new(target: Target, spec: &'a Spec, plans: &'a [NodePlan]) -> Result<Self, EmitError> {
-        let fleet = Fleet::new(spec, plans)?;
+    pub fn new(target: Target, spec: &'a Spec, plans: &'a [NodePlan], render: Renderer) -> Result<Self, EmitError> {
+        let fleet = Fleet::new(spec, plans, render)?;
         for service in fleet.services.values() {
             secrets::check(service.service, service.unit)?;
             files::check(service.service, service.unit, target)?;
@@ -65,8 +67,8 @@ impl<'a> Emitter<'a> {
 ///
 /// # Errors
 /// Fails if the target cannot express a part of the cluster.
-pub fn emit(target: Target, spec: &Spec, plans: &[NodePlan]) -> Result<Tree, EmitError> {
-    let emitter = Emitter::new(target, spec, plans)?;
+pub fn emit(target: Target, spec: &Spec, plans: &[NodePlan], render: Renderer) -> Result<Tree, EmitError> {
+    let emitter = Emitter::new(target, spec, plans, render)?;
     let mut tree = Tree::default();
     tree.extend(emitter.shared()?);
     for plan in plans {

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
 use icefield_plan::{Endpoint, NodePlan, PlannedReplica, endpoints_in};
+use icefield_spec::template::Renderer;
 use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, Unit};
 
 use crate::{EmitError, File, check};
@@ -9,6 +10,7 @@ use crate::{EmitError, File, check};
 /// The data about a cluster that all targets need: the spec, and the common parts of its plans.
 pub(crate) struct Fleet<'a> {
     pub(crate) spec: &'a Spec,
+    pub(crate) render: Renderer,
     /// All service revisions, by service and revision: those of the spec, and older ones that are still on some node.
     pub(crate) services: BTreeMap<(&'a ServiceName, Revision), ServiceRevision<'a>>,
     /// The current revision of each service.
@@ -38,7 +40,7 @@ pub(crate) struct Group<'p, 'a> {
 }
 
 impl<'a> Fleet<'a> {
-    pub(crate) fn new(spec: &'a Spec, plans: &'a [NodePlan]) -> Result<Self, EmitError> {
+    pub(crate) fn new(spec: &'a Spec, plans: &'a [NodePlan], render: Renderer) -> Result<Self, EmitError> {
         let mut services = BTreeMap::new();
         let mut current = BTreeMap::new();
         for (service, declared) in &spec.services {
@@ -81,7 +83,7 @@ impl<'a> Fleet<'a> {
                 endpoints.insert(endpoint_file(service.service, used), found.cloned().unwrap_or_default());
             }
         }
-        Ok(Self { spec, services, current, endpoints })
+        Ok(Self { spec, render, services, current, endpoints })
     }
 
     /// Returns the replicas of a node, grouped by service and revision. A service's current revision comes first.

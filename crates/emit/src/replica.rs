@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_plan::{NodePlan, PlannedReplica};
-use icefield_spec::template::{self, TemplateData};
+use icefield_spec::template::{Renderer, TemplateData};
 use icefield_spec::{
     FileContent, InvalidReference, Name, ReplicaContext, ReplicaIndex, Revision, ServiceName, ServiceRef, Unit,
     replica_variables,
@@ -86,19 +86,19 @@ impl<'a> Replica<'a> {
     }
 
     /// Returns the replica's files by path, without those that are secrets.
-    pub(crate) fn files(&self) -> Result<Vec<(&'a str, String)>, EmitError> {
+    pub(crate) fn files(&self, render: Renderer) -> Result<Vec<(&'a str, String)>, EmitError> {
         let mut written = Vec::new();
         let mut data = None;
         for (path, file) in &self.unit.files {
             let text = match &file.content {
                 FileContent::Text { text } => text.clone(),
                 FileContent::Secret { .. } => continue,
-                FileContent::Template { template } => {
+                FileContent::Template { template, .. } => {
                     let data = match &data {
                         Some(data) => data,
                         None => data.insert(TemplateData::of(self.unit, &self.context(), &self.variables()?)),
                     };
-                    template::render(template, data).map_err(|source| EmitError::Template {
+                    render(template, data).map_err(|source| EmitError::Template {
                         service: self.service.clone(),
                         file: path.clone(),
                         source,

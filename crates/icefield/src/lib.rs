@@ -57,7 +57,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use icefield_worker::{TemplateWorker, template_worker_main};
+use icefield_worker::TemplateWorker;
 
 use crate::cli::Cli;
 pub use crate::command_error::CommandError;
@@ -70,7 +70,7 @@ pub fn main() -> ExitCode {
     match arguments.next() {
         Some(first) if first == *"shim" => return exit_code(icefield_agent::shim_main(arguments)),
         Some(first) if first == *TEMPLATE_WORKER => {
-            return exit_code(template_worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock()));
+            return exit_code(icefield_template::worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock()));
         }
         Some(first) if first == *icefield_push::Sandbox::ENTRY => {
             return finish(Err(icefield_push::enter_sandbox(arguments).into()));

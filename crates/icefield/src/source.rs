@@ -185,12 +185,14 @@ impl Source {
             Ok(spec) if self.team.is_some() => {
                 return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
             }
-            Ok(spec) => match crate::template_worker().check(&spec) {
-                problems if problems.is_empty() => {
+            Ok(mut spec) => {
+                let mut problems = crate::template_worker().check(&mut spec);
+                problems.append(spec.validate());
+                if problems.is_empty() {
                     return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
                 }
-                problems => problems,
-            },
+                problems
+            }
         };
         let head = style("error:").for_stderr().red().bold().to_string();
         let lines: Vec<String> =

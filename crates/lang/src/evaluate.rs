@@ -105,15 +105,17 @@ fn validate(session: &Session<'_>, root: &str) {
     attach_objectives(session);
     complete_mesh(session);
     check_infrastructure(session);
+    let of_templates = icefield_template::check_templates(&mut session.declarations.borrow_mut().spec);
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
         let message = format!("{root} does not name the cluster");
         session.diagnose(Diagnostic::error(message).with_help("start the file with a line like: cluster(\"shop\")"));
     }
-    let problems = match session.team {
+    let mut problems = match session.team {
         Some(team) => team.whole(&declarations.spec).validate(),
         None => declarations.spec.validate(),
     };
+    problems.append(of_templates);
     for problem in problems.iter() {
         match blame(&declarations, problem) {
             Some(Ok(report)) => session.report(report),

@@ -34,6 +34,9 @@ pub enum FileContent {
     Template {
         /// The template.
         template: String,
+        /// The data that the template uses. The template engine sets this; values in a submitted spec are ignored.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        references: Vec<template::Reference>,
     },
     /// The value of a secret, as bytes.
     Secret {
@@ -147,17 +150,15 @@ impl JsonSchema for FileMode {
 }
 
 impl ConfigFile {
-    /// Returns the secrets whose values the file contains. For a malformed template the result is empty; validation
-    /// reports the mistake.
+    /// Returns the secrets whose values the file contains.
     pub fn secrets(&self) -> BTreeSet<Name> {
         match &self.content {
             FileContent::Text { .. } => BTreeSet::new(),
             FileContent::Secret { secret } => BTreeSet::from([secret.clone()]),
-            FileContent::Template { template } => template::references(template)
-                .unwrap_or_default()
-                .into_iter()
+            FileContent::Template { references, .. } => references
+                .iter()
                 .filter_map(|reference| match reference {
-                    template::Reference::Secret(secret) => Some(secret),
+                    template::Reference::Secret(secret) => Some(secret.clone()),
                     _ => None,
                 })
                 .collect(),
@@ -166,14 +167,9 @@ impl ConfigFile {
 
     /// Returns the services whose endpoints the file contains.
     pub fn peers(&self) -> BTreeSet<ServiceRef> {
-        let FileContent::Template { template } = &self.content else { return BTreeSet::new() };
-        // Parsing takes much longer than this, and most templates name no other service.
-        if !template.contains("endpoints") {
-            return BTreeSet::new();
-        }
-        let references = template::references(template).unwrap_or_default().into_iter();
-        let services = references.filter_map(|reference| match reference {
-            template::Reference::Endpoints { service, .. } => Some(service),
+        let FileContent::Template { references, .. } = &self.content else { return BTreeSet::new() };
+        let services = references.iter().filter_map(|reference| match reference {
+            template::Reference::Endpoints { service, .. } => Some(service.clone()),
             _ => None,
         });
         services.collect()
@@ -198,7 +194,9 @@ mod tests {
     #[test]
     fn says_which_secrets_and_services_it_needs() {
         let template = "{{ secrets.db_password }} {% for peer in endpoints.api.http %}{{ peer }}{% endfor %}";
-        let content = FileContent::Template { template: template.into() };
+        let references = r#"[{"secret": "db-password"}, {"endpoints": {"service": "api", "port": "http"}}]"#;
+        let references = serde_json::from_str(references).unwrap();
+        let content = FileContent::Template { template: template.into(), references };
         let file = ConfigFile { content, mode: FileMode::DEFAULT, reload: None };
         let name = |text: &str| Name::new(text).unwrap();
         assert_eq!(file.secrets(), BTreeSet::from([name("db-password")]));

@@ -4,8 +4,7 @@
 //! every function in it is pure. Equal specs have the same canonical JSON text, and hence the same [`Revision`].
 //!
 //! Validation does not stop at the first mistake. [`Spec::validate`] returns every [`Problem`] with the path of the
-//! value at fault; it lists the first hundred and counts the rest. [`Spec::inspect`] does the same without rendering
-//! the templates. Templates are programs, so those of an untrusted spec must be rendered in a process with limits.
+//! value at fault; it lists the first hundred and counts the rest.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
@@ -152,7 +151,6 @@ pub use time_sync::{CLOCK_LABEL, Gps, GpsReceiver, MAX_DRIFT_PPM, Ptp, Pulse, Ti
 pub use timestamp::Timestamp;
 pub use unit::Unit;
 pub use update::{Share, Strategy, Update, Wait};
-pub use validate::{Inspection, Trial};
 pub use variables::{
     InvalidReference, Piece, ReplicaContext, credential_name, expand, expand_all, file_variable, pieces, references,
     replica_variables,

@@ -26,6 +26,14 @@ impl Problems {
         &mut self.listed[at]
     }
 
+    /// Adds all problems of `other`.
+    pub fn append(&mut self, other: Self) {
+        self.unlisted += other.unlisted;
+        for problem in other.listed {
+            self.add(problem);
+        }
+    }
+
     /// True once further problems are only counted. Collecting details for them is a waste of time.
     pub fn is_full(&self) -> bool {
         self.listed.len() >= Self::MAX_LISTED

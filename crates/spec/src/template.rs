@@ -15,24 +15,35 @@
 //!
 //! An endpoint of another service is written like `endpoint.http`, and has the fields `address`, `port`, `node` and `index`.
 //!
-//! [`references`] finds the data that a template needs before it is rendered.
-//!
-//! Rendering has no side effects. Its steps and its output are limited, but its memory is not, because a single step
-//! can double a text. So servers and agents render templates in a process with limits; see `icefield-worker`.
-
-mod nesting;
-mod reference;
-mod values;
+//! This module has only the data. The engine is in `icefield-template`, which servers and agents do not link.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 
-use minijinja::{Environment, UndefinedBehavior};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::reference::{Reference, references};
-use self::values::values;
-use crate::{Name, ReplicaContext, ReplicaIndex, ServiceRef, Unit};
+use crate::{FileContent, Name, Problem, Problems, ReplicaContext, ReplicaIndex, ServiceRef, Spec, Unit};
+
+/// Something that a template refers to.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase", deny_unknown_fields)]
+pub enum Reference {
+    /// A port of the replica.
+    Port(Name),
+    /// A volume of the replica.
+    Volume(Name),
+    /// An environment variable of the replica.
+    Env(String),
+    /// A secret.
+    Secret(Name),
+    /// A port of another service's replicas.
+    Endpoints {
+        /// The service.
+        service: ServiceRef,
+        /// The port.
+        port: Name,
+    },
+}
 
 /// A mistake in a template. It never contains data that the template was rendered with.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -105,81 +116,60 @@ pub const TEXTS: [&str; 4] = ["address", "cluster", "node", "service"];
 /// The largest output of a template, in bytes.
 pub const MAX_OUTPUT: usize = 1 << 20;
 
-/// The largest number of steps that rendering may take.
-const MAX_STEPS: u64 = 1_000_000;
+/// A function that renders a template.
+pub type Renderer = fn(&str, &TemplateData) -> Result<String, TemplateError>;
 
-/// Renders `template` with `data`.
-///
-/// # Errors
-/// Fails if the template is malformed, uses something that `data` lacks, or exceeds the limits on steps and output. The
-/// error does not reveal any of the data.
-pub fn render(template: &str, data: &TemplateData) -> Result<String, TemplateError> {
-    render_template(template, data).map_err(|error| convert_error(&error, false))
+/// A template of a spec, whose references the engine has yet to find.
+#[derive(Debug)]
+pub struct UncheckedTemplate<'a> {
+    /// The text of the template.
+    pub source: &'a str,
+    /// The environment variables that its unit declares.
+    pub env: &'a BTreeMap<String, String>,
+    /// The path of its service or job in the spec.
+    owner: String,
+    file: &'a str,
+    references: &'a mut Vec<Reference>,
 }
 
-/// Renders `template` with made-up data, to find mistakes.
-///
-/// # Errors
-/// Fails for the same reasons as [`render`], but the error contains details.
-pub fn try_out(template: &str, data: &TemplateData) -> Result<String, TemplateError> {
-    render_template(template, data).map_err(|error| convert_error(&error, true))
-}
-
-const NAME: &str = "template";
-
-/// Advice for files whose own language has the same braces.
-const RAW_ADVICE: &str =
-    "if these braces belong to the file itself, put them between {% raw %} and {% endraw %}, or leave out template()";
-
-fn environment() -> Environment<'static> {
-    let mut environment = Environment::new();
-    environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_keep_trailing_newline(true);
-    environment.set_fuel(Some(MAX_STEPS));
-    // The `debug` function would print every secret.
-    environment.remove_global("debug");
-    environment
-}
-
-fn render_template(template: &str, data: &TemplateData) -> Result<String, minijinja::Error> {
-    let environment = environment();
-    let parsed = environment.template_from_named_str(NAME, template)?;
-    let mut out = BoundedBuffer(Vec::new());
-    parsed.render_captured_to(values(data), &mut out)?;
-    let text = String::from_utf8(out.0);
-    text.map_err(|_| minijinja::Error::new(minijinja::ErrorKind::WriteFailure, "it gives no text"))
-}
-
-/// A buffer that holds at most [`MAX_OUTPUT`] bytes.
-struct BoundedBuffer(Vec<u8>);
-
-impl Write for BoundedBuffer {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > MAX_OUTPUT {
-            return Err(io::Error::other("too large"));
+impl UncheckedTemplate<'_> {
+    /// Stores the engine's result: references in the spec, an error in `problems`.
+    pub fn record(self, result: Result<Vec<Reference>, TemplateError>, problems: &mut Problems) {
+        let Self { owner, file, references, .. } = self;
+        match result {
+            Ok(found) => *references = found,
+            Err(error) => {
+                references.clear();
+                // A message that quotes the template identifies it well enough.
+                let message =
+                    if error.message.contains('"') { error.to_string() } else { format!("the file {file:?}, {error}") };
+                problems.add(Problem::new(format!("{owner}.files.{file}"), message)).help = error.help;
+            }
         }
-        self.0.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
-/// Converts an error of the template library. Its details may quote the template's data, so they are only included if `in_full`.
-fn convert_error(error: &minijinja::Error, in_full: bool) -> TemplateError {
-    use minijinja::ErrorKind;
-    let message = match (error.kind(), error.detail()) {
-        (ErrorKind::OutOfFuel, _) => format!("the template takes more than {MAX_STEPS} steps"),
-        (ErrorKind::WriteFailure, _) => format!("the template gives more than {MAX_OUTPUT} bytes"),
-        (ErrorKind::UndefinedError, _) => "it uses a value that does not exist".into(),
-        (kind, Some(detail)) if in_full => format!("{kind}: {detail}"),
-        (kind, _) => kind.to_string(),
-    };
-    let help = (error.kind() == ErrorKind::SyntaxError).then(|| RAW_ADVICE.to_owned());
-    TemplateError { message, help, line: error.line() }
+impl Spec {
+    /// Returns the templates of all services and jobs, except those that [`Self::validate`] rejects for their size.
+    pub fn unchecked_templates(&mut self) -> Vec<UncheckedTemplate<'_>> {
+        let services = self.services.iter_mut().map(|(name, service)| ("services", name, &mut service.unit));
+        let jobs = self.jobs.iter_mut().map(|(name, job)| ("jobs", name, &mut job.unit));
+        let mut templates = Vec::new();
+        for (field, name, Unit { files, env, .. }) in services.chain(jobs) {
+            for (file, declared) in files {
+                if let FileContent::Template { template: source, references } = &mut declared.content
+                    && source.len() <= MAX_OUTPUT
+                {
+                    templates.push(UncheckedTemplate {
+                        source,
+                        env,
+                        owner: format!("{field}.{name}"),
+                        file,
+                        references,
+                    });
+                }
+            }
+        }
+        templates
+    }
 }
-
-#[cfg(test)]
-mod tests;

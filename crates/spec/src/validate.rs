@@ -32,41 +32,21 @@ mod syntax;
 mod telemetry;
 mod time;
 mod totals;
-mod trial;
 mod unit;
 mod updates;
 mod volumes;
 
 pub(crate) use self::syntax::is_label;
 use declared::Declared;
-pub use trial::Trial;
 
 use crate::{Problem, Problems, SCHEMA_VERSION, ServiceIndex, Spec};
 
-/// The result of [`Spec::inspect`].
-#[derive(Debug, Clone)]
-pub struct Inspection<'a> {
-    /// The mistakes in the spec.
-    pub problems: Problems,
-    /// The templates that must be rendered to find out whether they have further mistakes.
-    pub trials: Vec<Trial<'a>>,
-}
-
 impl Spec {
-    /// Returns all mistakes in the spec itself, in the order of its declarations. The fleet's current state does not matter.
+    /// Returns all errors in the spec itself, in the order of its declarations. The fleet's current state does not matter.
     ///
-    /// This renders the spec's templates, which may use up all memory. For an untrusted spec, use [`Spec::inspect`] and
-    /// render the templates in a process with limits.
+    /// It takes time and memory in proportion to the spec. Of templates it checks only the references, which the template engine
+    /// must have set; see [`Self::unchecked_templates`].
     pub fn validate(&self) -> Problems {
-        let Inspection { mut problems, trials } = self.inspect();
-        for problem in trials.iter().filter_map(Trial::run) {
-            problems.add(problem);
-        }
-        problems
-    }
-
-    /// Returns all mistakes that can be found without rendering templates. Takes time and memory in proportion to the spec.
-    pub fn inspect(&self) -> Inspection<'_> {
         let mut check = Check {
             spec: self,
             declared: Declared::default(),
@@ -74,14 +54,13 @@ impl Spec {
             jobs: ServiceIndex::of(self.jobs.keys()),
             namespace: None,
             problems: Problems::default(),
-            trials: Vec::new(),
         };
         check.sizes();
         if check.problems.is_empty() {
             check.declared = Declared::of(self, &check.services);
             check.spec();
         }
-        Inspection { problems: check.problems, trials: check.trials }
+        check.problems
     }
 }
 
@@ -94,7 +73,6 @@ struct Check<'a> {
     /// The namespace of the service or job that is being checked. The names in it are looked up from there.
     namespace: Option<&'a str>,
     problems: Problems,
-    trials: Vec<Trial<'a>>,
 }
 
 impl<'a> Check<'a> {

@@ -14,4 +14,4 @@ mod templates;
 
 pub use failure::Failure;
 pub use run::{Answer, Limits, run_worker};
-pub use templates::{TemplateWorker, template_worker_main};
+pub use templates::{TemplateRequest, TemplateWorker};

@@ -171,7 +171,7 @@ impl Compiler<'_> {
             let whole = if path.starts_with('/') { path.clone() } else { format!("{}/{path}", FOLDERS.files) };
             let text = match &file.content {
                 FileContent::Text { text } => text.clone(),
-                FileContent::Template { template } => render_for_all(path, template, data, &mut self.findings),
+                FileContent::Template { template, .. } => render_for_all(path, template, data, &mut self.findings),
                 FileContent::Secret { secret } => {
                     self.need_secret(workload.name, secret, SecretKind::Value);
                     let secret_name = Some(secret.to_string());

@@ -182,7 +182,7 @@ impl JobWriter<'_> {
             }
             task.templates.push(match &file.content {
                 FileContent::Text { text } => literal(own, text, file.mode.bits()),
-                FileContent::Template { template } => {
+                FileContent::Template { template, .. } => {
                     literal(own, &render_for_all(path, template, data, &mut self.findings), file.mode.bits())
                 }
                 FileContent::Secret { secret } => template(own, self.secret(workload, secret, ""), "restart"),

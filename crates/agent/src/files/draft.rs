@@ -57,7 +57,7 @@ pub(crate) fn draft(
     for (path, file) in &unit.files {
         let content = match &file.content {
             FileContent::Text { text } => text.clone().into_bytes(),
-            FileContent::Template { template } => {
+            FileContent::Template { template, .. } => {
                 templates.push(Template { name: path.clone(), text: template.clone(), at: files.len() });
                 Vec::new()
             }
@@ -167,7 +167,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
-    use icefield_spec::{Bytes, ConfigFile, Cpu, FileMode, ReplicaIndex, Run, template};
+    use icefield_spec::{Bytes, ConfigFile, Cpu, FileMode, ReplicaIndex, Run};
 
     use super::*;
     use crate::data::Access;
@@ -213,7 +213,7 @@ mod tests {
         let drafts = draft(unit, &context, context.files.as_ref(), &data).map_err(|error| error.message)?;
         let files = drafts.finish(|data, templates| {
             let render = |(at, text): (usize, &&str)| {
-                template::render(text, data).map(Zeroizing::new).map_err(|error| (at, error))
+                icefield_template::render(text, data).map(Zeroizing::new).map_err(|error| (at, error))
             };
             templates.iter().enumerate().map(render).collect()
         });
@@ -221,7 +221,10 @@ mod tests {
     }
 
     fn templated(text: &str) -> FileContent {
-        FileContent::Template { template: text.into() }
+        FileContent::Template {
+            template: text.into(),
+            references: icefield_template::references(text).unwrap_or_default(),
+        }
     }
 
     #[test]

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         }
         "template-worker" => {
             let (input, mut output) = (std::io::stdin().lock(), std::io::stdout().lock());
-            let status = icefield_worker::template_worker_main(input, &mut output);
+            let status = icefield_template::worker_main(input, &mut output);
             ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX))
         }
         "agent" => {

@@ -12,7 +12,10 @@ tests![
 ];
 
 fn with_template(unit: Unit, template: &str) -> Unit {
-    let content = FileContent::Template { template: template.into() };
+    let content = FileContent::Template {
+        template: template.into(),
+        references: icefield_template::references(template).unwrap_or_default(),
+    };
     let file = ConfigFile { content, mode: FileMode::DEFAULT, reload: None };
     Unit { files: [("app.conf".to_owned(), file)].into(), ..unit }
 }

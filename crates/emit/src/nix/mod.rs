@@ -99,7 +99,7 @@ impl TargetWriter for Nix<'_> {
         written.extend(flows.map(|setup| File::new(format!("flows/{node}.nix"), time::flows(&plan.cluster, setup))));
         for group in self.fleet.groups(plan)? {
             for (index, planned) in &group.replicas {
-                for (path, text) in Replica::new(plan, group.service, *index, planned).files()? {
+                for (path, text) in Replica::new(plan, group.service, *index, planned).files(self.fleet.render)? {
                     let path = files::emitted(group.service.service, *index, path);
                     written.push(File::new(format!("files/{node}/{path}"), text));
                 }

@@ -42,7 +42,7 @@ pub(super) fn text(fleet: &Fleet<'_>, plan: &NodePlan, has_flows: bool) -> Resul
         out.push_str(".replicas = {\n");
         for (index, planned) in &group.replicas {
             let replica = Replica::new(plan, group.service, *index, planned);
-            let files = replica.files()?;
+            let files = replica.files(fleet.render)?;
             if planned.ports.is_empty() && files.is_empty() {
                 let _ = writeln!(out, "      \"{index}\" = {{ }};");
             }

@@ -73,7 +73,7 @@ impl TargetWriter for Systemd<'_> {
                 let text = unit_file::text(plan, group.service, *index, &replica)?;
                 written.push(File::new(path, text));
                 let service = group.service;
-                for (path, text) in replica.files()? {
+                for (path, text) in replica.files(self.fleet.render)? {
                     let path = files::emitted(service.service, *index, path);
                     written.push(File::new(format!("nodes/{node}/files/{path}"), text));
                 }

@@ -1,7 +1,7 @@
 //! Tests the files of the `nix` target.
 
-use crate::common::{emitted, plans, shop};
-use icefield_emit::{Target, emit};
+use crate::common::{emit, emitted, plans, shop};
+use icefield_emit::Target;
 use insta::assert_snapshot;
 
 #[test]

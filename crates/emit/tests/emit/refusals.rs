@@ -1,7 +1,7 @@
 //! Checks that a value that cannot be written is refused, with an error that names the service and the place.
 
-use crate::common::{name, plans, shop};
-use icefield_emit::{Target, emit};
+use crate::common::{emit, name, plans, shop};
+use icefield_emit::Target;
 use icefield_spec::{Closures, ConfigFile, FileContent, FileMode, NixSource, Package, Run, Spec};
 use insta::assert_snapshot;
 
@@ -147,7 +147,10 @@ fn files_that_cannot_be_known_and_secrets_that_nothing_could_be_given() {
             unit.run = run.clone().unwrap_or_else(|| unit.run.clone());
         })
     };
-    let template = |text: &str| FileContent::Template { template: text.into() };
+    let template = |text: &str| FileContent::Template {
+        template: text.into(),
+        references: icefield_template::references(text).unwrap_or_default(),
+    };
     assert_snapshot!(of_web(Target::Systemd, template("{{ endpoints.api.grpc | first }}"), None), @r#"the file "app.toml" of service web contains endpoints of api, which change while it runs, but the target systemd cannot update files; have the program read api.json in $ICEFIELD_ENDPOINTS (uses = ["api"]), or ask DNS"#);
     assert_snapshot!(of_web(Target::Nix, template("{{ secrets.key }}"), None), @r#"the file "app.toml" of service web is a template with the secret key in it, but the written files never contain secrets; give the program the secret as a file of its own (content = secret("key"))"#);
     let secret = FileContent::Secret { secret: name("key") };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{name, plans, shop};
-use icefield_emit::{Emitter, Target, Tree, emit};
+use crate::common::{emit, name, plans, shop};
+use icefield_emit::{Emitter, Target, Tree};
 use icefield_spec::{ReplicaIndex, Spec};
 
 fn changed<'a>(before: &'a Tree, after: &'a Tree) -> BTreeSet<&'a str> {
@@ -35,7 +35,7 @@ fn parts_make_the_whole_whatever_their_order() {
     for target in Target::ALL {
         let spec = shop(target == Target::Nix);
         let plans = plans(&spec);
-        let emitter = Emitter::new(target, &spec, &plans).expect("the shop can be written");
+        let emitter = Emitter::new(target, &spec, &plans, icefield_template::render).expect("the shop can be written");
         let (first, second) = plans.split_at(plans.len() / 2);
         let mut tree = Tree::default();
         std::thread::scope(|scope| {

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use crate::common::unit_words::split;
-use crate::common::{emitted, expected, name, one, plans, shop};
-use icefield_emit::{EmitError, Target, Tree, emit};
+use crate::common::{emit, emitted, expected, name, one, plans, shop};
+use icefield_emit::{EmitError, Target, Tree};
 use icefield_lab::require;
 use icefield_spec::{Run, Volume, VolumeSource};
 use insta::assert_snapshot;

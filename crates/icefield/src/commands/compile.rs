@@ -175,7 +175,8 @@ fn write_nodes(
     let (placement, plans) = plans(&spec, arguments.allow_unplaced)?;
     let inexpressible = |error: icefield_emit::EmitError| CommandError::new(error.to_string());
     let schedule = super::plan::schedule_of(&spec, &infrastructure, false)?;
-    let emitter = Emitter::new(target, &spec, &plans).map_err(inexpressible)?.with_schedule(schedule);
+    let emitter =
+        Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?.with_schedule(schedule);
     let mut artefacts = Artefacts::open(&arguments.out)?;
     artefacts.write(emitter.shared().map_err(inexpressible)?)?;
     for (name, pool) in infrastructure.kubernetes.iter().filter(|_| target == Target::Nix) {

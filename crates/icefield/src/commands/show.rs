@@ -43,7 +43,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, Com
     let inexpressible = |error: EmitError| {
         CommandError::new(error.to_string()).hint(format!("`icefield show {node}` shows all of it as JSON"))
     };
-    let emitter = Emitter::new(target, &spec, &plans).map_err(inexpressible)?;
+    let emitter = Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?;
     let own = emitter.node(plan).map_err(inexpressible)?;
     let shared = emitter.shared().map_err(inexpressible)?;
     let is_of_node = |file: &File| match file.path.split_once('/') {

@@ -34,7 +34,7 @@ pub(super) fn leave_out_unrunnable(spec: &mut Spec, nix: &NixArguments) -> Resul
         rest.services.remove(*name);
         rest.jobs.remove(*name);
     }
-    if (rest.services.is_empty() && rest.jobs.is_empty()) || !rest.inspect().problems.is_empty() {
+    if (rest.services.is_empty() && rest.jobs.is_empty()) || !rest.validate().is_empty() {
         let error = CommandError::new("this machine cannot run what the file declares");
         return Err(missing.iter().fold(error, |error, (name, needs)| error.cause(format!("{name} needs {needs}"))));
     }

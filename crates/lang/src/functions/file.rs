@@ -115,7 +115,11 @@ fn content(arg: &Arg<'_, '_>) -> Option<FileContent> {
         return Some(FileContent::Text { text: arg.text()? });
     }
     arg.component("text, template() or secret()", |component| match component {
-        Component::Template(template) => Some(FileContent::Template { template }),
+        Component::Template(template) => {
+            // The file's default mode depends on them. Errors are reported when the whole spec is validated.
+            let references = icefield_template::references(&template).unwrap_or_default();
+            Some(FileContent::Template { template, references })
+        }
         Component::Secret(secret) => Some(FileContent::Secret { secret }),
         _ => None,
     })

@@ -13,7 +13,7 @@ use icefield_spec::{DeclarationName, Name, Spec};
 use super::app::App;
 use super::failure::Failure;
 use super::reading::{Answer, Read};
-use super::specs::checked;
+use super::specs::{checked, invalid};
 
 /// The most names that a refusal lists.
 const LISTED: usize = 20;
@@ -31,6 +31,7 @@ pub(crate) async fn releases(
 }
 
 /// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.
+/// It waits for the process that runs the templates, so the caller must hold no lock.
 pub(super) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failure> {
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
@@ -41,10 +42,13 @@ pub(super) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failu
     let Some(declaration) = &request.declaration else {
         // A client may send the spec in force back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
-        request.spec = checked(app, spec.into_part(None))?;
+        let mut own = spec.into_part(None);
+        invalid(&app.templates.check(&mut own))?;
+        request.spec = checked(own)?;
         return Ok(());
     };
     check_team_part(declaration, &spec)?;
+    invalid(&app.templates.check(&mut spec))?;
     request.spec = spec;
     Ok(())
 }
@@ -91,12 +95,7 @@ pub(super) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
 }
 
 /// Returns the spec that the request leads to, with the numbers of replicas of the files, and checks it as a whole.
-pub(super) fn whole_spec(
-    app: &App,
-    state: &Agreed,
-    request: &ApplyRequest,
-    author: Option<&Author>,
-) -> Result<Spec, Failure> {
+pub(super) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, Failure> {
     if !is_shared(state, request) {
         return Ok(request.spec.clone());
     }
@@ -111,7 +110,7 @@ pub(super) fn whole_spec(
                        `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    checked(app, state.with_part(request.part(), request.spec.clone()).map_err(Refusal::from)?)
+    checked(state.with_part(request.part(), request.spec.clone()).map_err(Refusal::from)?)
 }
 
 /// Refuses a declaration of another team, one in another team's namespace, and one too many.

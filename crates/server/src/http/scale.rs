@@ -27,7 +27,7 @@ pub(crate) async fn scale(
         if !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(&service)) {
             return Err(absent(&service));
         }
-        let next = checked(&app, state.scaled_spec(&service, replicas)?)?;
+        let next = checked(state.scaled_spec(&service, replicas)?)?;
         check_overreach(&state, &next, &namespaces)?;
         let mut plan = view::plan_report(&state, &next.resolve());
         plan.unplaced.retain(|replica| replica.service == service);

@@ -66,7 +66,7 @@ pub(crate) async fn plan(
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
-    let spec = whole_spec(&app, &state, &request, Some(&sender.author))?;
+    let spec = whole_spec(&state, &request, Some(&sender.author))?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
     let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
@@ -100,7 +100,7 @@ pub(crate) async fn apply(
         turn += 1;
         let state = app.state().await?;
         let expect = own_basis(&state, &request);
-        let declared = whole_spec(&app, &state, &request, write.author().as_ref())?;
+        let declared = whole_spec(&state, &request, write.author().as_ref())?;
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
         let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
         let revision = spec.revision();
@@ -209,17 +209,15 @@ fn check_plan(
     Err(outdated("the nodes or the placement have changed", lines))
 }
 
-/// Checks a spec without regard to the state. Its templates are tried out in a process with limits: they are programs,
-/// and anybody may have written them. Blocks until that process has ended.
-pub(super) fn checked(app: &App, mut spec: Spec) -> Result<Spec, Failure> {
-    spec.with_namespaces().map_err(|same| Failure::new(ErrorCode::InvalidSpec, same.to_string()))?;
-    invalid(&app.templates.check(&spec))?;
+/// Checks a spec without regard to the state. Its templates must have been checked.
+pub(super) fn checked(spec: Spec) -> Result<Spec, Failure> {
+    invalid(&spec.validate())?;
     invalid(&unsent(&spec))?;
     Ok(spec)
 }
 
 /// Refuses a spec that has problems.
-fn invalid(problems: &Problems) -> Result<(), Failure> {
+pub(super) fn invalid(problems: &Problems) -> Result<(), Failure> {
     if problems.is_empty() {
         return Ok(());
     }

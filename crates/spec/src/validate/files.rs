@@ -2,8 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Check;
 use super::syntax::is_variable;
-use super::trial::{Trial, of_file};
-use crate::template::{self, MAX_OUTPUT, Reference};
+use crate::template::{MAX_OUTPUT, Reference};
 use crate::{FileContent, Name, Run, Unit, file_variable};
 
 /// The largest number of files of a unit.
@@ -35,10 +34,12 @@ impl<'a> Check<'a> {
                 FileContent::Text { text } if text.len() > MAX_OUTPUT => {
                     self.report(&at, format!("the text has {} bytes; at most {MAX_OUTPUT} may be", text.len()));
                 }
-                FileContent::Template { template } if template.len() > MAX_OUTPUT => {
+                FileContent::Template { template, .. } if template.len() > MAX_OUTPUT => {
                     self.report(&at, format!("the template has {} bytes; at most {MAX_OUTPUT} may be", template.len()));
                 }
-                FileContent::Template { template } => self.template(&at, (file, template), unit, discovery),
+                FileContent::Template { references, .. } => {
+                    references.iter().for_each(|reference| self.reference(&at, unit, reference, discovery));
+                }
                 FileContent::Text { .. } | FileContent::Secret { .. } => {}
             }
         }
@@ -70,29 +71,6 @@ impl<'a> Check<'a> {
                 self.report(at, message).help =
                     Some(format!("write {last:?}; the program finds its path in ${variable}"));
             }
-        }
-    }
-
-    fn template(
-        &mut self,
-        at: &str,
-        (file, template): (&'a str, &'a str),
-        unit: &'a Unit,
-        discovery: &BTreeSet<String>,
-    ) {
-        let references = match template::references(template) {
-            Ok(references) => references,
-            Err(error) => {
-                self.report(at, of_file(file, &error)).help.clone_from(&error.help);
-                return;
-            }
-        };
-        let before = self.problems.count();
-        for reference in &references {
-            self.reference(at, unit, reference, discovery);
-        }
-        if self.problems.count() == before {
-            self.trials.push(Trial { at: at.to_owned(), file, unit, references, template });
         }
     }
 

@@ -121,7 +121,7 @@ proptest! {
         let mut spec = whole();
         *spec.pointer_mut("/services/web/unit/files/app.conf/content/template").unwrap() = words.concat().into();
         let spec: Spec = serde_json::from_value(spec).unwrap();
-        prop_assert!(spec.inspect().problems.len() <= Problems::MAX_LISTED);
+        prop_assert!(spec.validate().len() <= Problems::MAX_LISTED);
     }
 }
 

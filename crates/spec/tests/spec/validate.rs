@@ -176,14 +176,16 @@ fn variables_that_tell_of_services() {
     };
     let uses = || json!(["db"]);
     assert_eq!(of("$DB_HOST:$DB_PORT_SQL", uses(), json!({"env": {"URL": "sql://$DB_HOST"}})), "");
-    let file =
-        |text: &str| json!({"files": {"a": {"content": {"kind": "template", "template": text}, "mode": "0644"}}});
-    assert_eq!(of("", uses(), file("{{ env.DB_HOST }}:{{ env.DB_PORT_SQL }}")), "");
+    let file = |variable: &str| {
+        let content = json!({"kind": "template", "template": "", "references": [{"env": variable}]});
+        json!({"files": {"a": {"content": content, "mode": "0644"}}})
+    };
+    assert_eq!(of("", uses(), file("DB_PORT_SQL")), "");
     insta::assert_snapshot!(of("$DB_PORT_HTTP", uses(), json!({})), @"services.web.run: unknown variable $DB_PORT_HTTP (that port differs from replica to replica: ask DNS for SRV _http._tcp.db.c.icefield, or give it a number)");
     insta::assert_snapshot!(of("$DB_HOST", json!([]), json!({})), @r#"services.web.run: unknown variable $DB_HOST (add "db" to uses)"#);
     insta::assert_snapshot!(of("$DB_PORT_SQL", json!([]), json!({})), @r#"services.web.run: unknown variable $DB_PORT_SQL (add "db" to uses)"#);
     insta::assert_snapshot!(of("$DB_HOTS", uses(), json!({})), @"services.web.run: unknown variable $DB_HOTS (did you mean $DB_HOST?)");
-    insta::assert_snapshot!(of("", json!([]), file("{{ env.DB_HOST }}")), @r#"services.web.files.a: the service has no variable "DB_HOST" (add "db" to uses)"#);
+    insta::assert_snapshot!(of("", json!([]), file("DB_HOST")), @r#"services.web.files.a: the service has no variable "DB_HOST" (add "db" to uses)"#);
     insta::assert_snapshot!(of("", uses(), json!({"env": {"DB_HOST": "here", "URL": "$DB_HOST"}})), @r#"services.web.env.URL: unknown variable $DB_HOST (write "$$DB_HOST" to pass on "$DB_HOST" itself, for example to a shell)"#);
     let port = json!({"ports": {"host": "dynamic"}, "uses": ["port"]});
     let port = json!({"port": service(json!({})), "web": service(json!({"unit": {

@@ -5,7 +5,7 @@ pub(crate) mod unit_words;
 
 use std::collections::BTreeMap;
 
-use icefield_emit::{Target, Tree, emit};
+use icefield_emit::{Target, Tree};
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_plan::{Fleet, NodePlan, PlannedUnit, compile, units_of};
 use icefield_spec::{ReplicaContext, ReplicaIndex, Spec, expand, replica_variables};
@@ -202,4 +202,9 @@ pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec
         &placement,
     );
     (spec, plans)
+}
+
+/// Returns all files of a cluster, with the real template engine.
+pub(crate) fn emit(target: Target, spec: &Spec, plans: &[NodePlan]) -> Result<Tree, icefield_emit::EmitError> {
+    icefield_emit::emit(target, spec, plans, icefield_template::render)
 }

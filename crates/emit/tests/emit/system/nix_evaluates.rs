@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::nix::Nix;
 use crate::common::unit_words::split;
-use crate::common::{emitted, expected, name, plans, shop};
-use icefield_emit::{Target, emit};
+use crate::common::{emit, emitted, expected, name, plans, shop};
+use icefield_emit::Target;
 use icefield_placement::Placement;
 use icefield_plan::{Fleet, compile};
 use icefield_spec::{NixSource, Run, Spec};
@@ -117,7 +117,7 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
     let mount = &config["systemd"]["mounts"][0];
     let folder = "/var/lib/icefield/volumes/ledger-0/data";
     assert_eq!((&mount["what"], &mount["where"]), (&json!("10.0.0.5:/export/ledger"), &json!(folder)));
-    assert_eq!((&mount["type"], &mount["options"]), (&json!("nfs"), &json!("vers=4.2,hard")));
+    assert_eq!((&mount["type"], &mount["options"]), (&json!("nfs"), &json!("vers=4.2,hard,nosuid,nodev")));
     let ledger = &config["systemd"]["services"]["icefield-ledger@0"];
     assert_eq!(ledger["unitConfig"]["RequiresMountsFor"], json!([folder]));
     let surroundings = [

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::common::nix::Nix;
 use crate::common::unit_words::split;
-use crate::common::{name, one};
-use icefield_emit::{Target, emit, nix_string};
+use crate::common::{emit, name, one};
+use icefield_emit::{Target, nix_string};
 use icefield_spec::Spec;
 use proptest::prelude::*;
 use serde_json::{Value, json};

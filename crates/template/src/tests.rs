@@ -1,6 +1,10 @@
+use std::collections::BTreeMap;
+
+use icefield_spec::template::{Peer, Reference, TEXTS};
+use icefield_spec::{Name, ReplicaIndex};
+
 use super::nesting::{MAX_TAG_TOKENS, check_nesting};
 use super::*;
-use crate::ReplicaIndex;
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()

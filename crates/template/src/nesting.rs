@@ -1,7 +1,6 @@
+use icefield_spec::template::TemplateError;
 use minijinja::machinery::{Token, WhitespaceConfig, tokenize};
 use minijinja::syntax::SyntaxConfig;
-
-use super::TemplateError;
 
 /// The largest number of tokens in a pair of braces. By measurement, a thread with a stack of 2 MiB copes with three
 /// times as many. The same is true of [`MAX_BRANCHES`].

@@ -1,28 +1,10 @@
 use std::collections::BTreeSet;
 
-use super::nesting::check_nesting;
-use super::{NAME, RAW_ADVICE, TEXTS, TemplateError, convert_error, environment};
-use crate::{Name, ServiceName, ServiceRef};
+use icefield_spec::template::{Reference, TEXTS, TemplateError};
+use icefield_spec::{Name, ServiceName, nearest};
 
-/// Something that a template refers to.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reference {
-    /// A port of the replica.
-    Port(Name),
-    /// A volume of the replica.
-    Volume(Name),
-    /// An environment variable of the replica.
-    Env(String),
-    /// A secret.
-    Secret(Name),
-    /// A port of another service's replicas.
-    Endpoints {
-        /// The service.
-        service: ServiceRef,
-        /// The port.
-        port: Name,
-    },
-}
+use super::nesting::check_nesting;
+use super::{NAME, RAW_ADVICE, convert_error, environment};
 
 /// The names that stand for maps, each with an example of its use.
 const MAPS: [(&str, &str); 6] = [
@@ -121,7 +103,7 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
             Some((_, example)) => fail(format!("\"{dotted}\" does not say which; it is written like {example}"), None),
             None => {
                 let known = MAPS.iter().map(|(map, _)| *map).chain(TEXTS).chain(["index"]);
-                let help = match crate::nearest(first, known.clone()) {
+                let help = match nearest(first, known.clone()) {
                     Some(near) => format!("did you mean \"{near}\"?"),
                     None => format!("known: {}; {RAW_ADVICE}", known.collect::<Vec<_>>().join(", ")),
                 };

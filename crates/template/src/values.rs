@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use icefield_spec::template::{Peer, TemplateData};
+use icefield_spec::{Name, ServiceRef};
 use minijinja::value::{Object, ObjectRepr, Value};
-
-use super::{Peer, TemplateData};
-use crate::{Name, ServiceRef};
 
 /// Returns the map of all names that a template can use.
 pub(super) fn values(data: &TemplateData) -> Value {

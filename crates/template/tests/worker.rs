@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use icefield_spec::template::TemplateData;
 use icefield_spec::{Name, ReplicaIndex, Spec};
-use icefield_worker::{Failure, Limits, TemplateWorker, run_worker, template_worker_main};
+use icefield_worker::{Failure, Limits, TemplateWorker, run_worker};
 use libtest_mimic::{Arguments, Trial};
 use serde_json::json;
 
@@ -17,7 +17,7 @@ const WORKER: &str = "be-the-worker";
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.first().is_some_and(|argument| argument == WORKER) {
-        let status = template_worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock());
+        let status = icefield_template::worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock());
         return ExitCode::from(u8::try_from(status).unwrap_or(1));
     }
     let mut arguments = Arguments::from_args();
@@ -33,7 +33,8 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, tests).exit_code()
 }
 
-const TESTS: [(&str, fn()); 8] = [
+const TESTS: [(&str, fn()); 9] = [
+    ("submitted_references_are_replaced", submitted_references_are_replaced),
     ("all_templates_of_a_replica_are_rendered", all_templates_of_a_replica_are_rendered),
     ("a_text_that_doubles", a_text_that_doubles),
     ("steps_that_take_long", steps_that_take_long),
@@ -103,23 +104,31 @@ fn spec(templates: &[&str]) -> Spec {
 }
 
 fn a_spec_is_checked_with_its_templates() {
-    assert_eq!(worker().check(&spec(&["{{ ports.http }}"])).lines(), Vec::<String>::new());
+    assert_eq!(worker().check(&mut spec(&["{{ ports.http }}"])).lines(), Vec::<String>::new());
     let peers = "{{ endpoints.web.http[0] }}";
-    let bad = spec(&[peers, "{{ secrets.key | int }}", "{{ nothing }}", DOUBLING, "{{ service | int }}"]);
-    let problems = worker().check(&bad).lines();
-    assert!(problems[0].contains("there is no \"nothing\""), "{problems:#?}");
-    assert!(problems[1].contains("when there are no endpoints"), "{problems:#?}");
-    assert!(problems[2].starts_with("services.web.files.f1: "), "{problems:#?}");
+    let mut bad = spec(&[peers, "{{ secrets.key | int }}", "{{ nothing }}", DOUBLING, "{{ service | int }}"]);
+    let problems = worker().check(&mut bad).lines();
+    assert!(problems[2].contains("there is no \"nothing\""), "{problems:#?}");
+    assert!(problems[0].contains("when there are no endpoints"), "{problems:#?}");
+    assert!(problems[1].starts_with("services.web.files.f1: "), "{problems:#?}");
     let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (does a text or \
                     a list in it grow far beyond what was meant?)";
     assert_eq!(problems[3..], [doubling], "what is after it is not tried");
 }
 
+fn submitted_references_are_replaced() {
+    let mut forged = serde_json::to_value(spec(&["{{ secrets.key }}"])).unwrap();
+    forged["services"]["web"]["unit"]["files"]["f0"]["content"]["references"] = json!([{"secret": "other"}]);
+    let mut forged: Spec = serde_json::from_value(forged).unwrap();
+    assert!(worker().check(&mut forged).is_empty());
+    assert_eq!(forged.services["web"].unit.secret_names(), [Name::new("key").unwrap()].into());
+}
+
 fn a_spec_without_templates_needs_no_process() {
     let nobody = TemplateWorker::new(vec!["/nonexistent/worker".into()]);
-    assert!(nobody.check(&spec(&[])).is_empty());
+    assert!(nobody.check(&mut spec(&[])).is_empty());
     assert_eq!(nobody.render(&data(), &[]).unwrap().len(), 0);
-    assert!(!nobody.check(&spec(&["a"])).is_empty());
+    assert!(!nobody.check(&mut spec(&["a"])).is_empty());
 }
 
 const SOME: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(20), answer: 64 << 20 };
