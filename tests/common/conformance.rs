@@ -223,7 +223,7 @@ impl Node {
             let left = [
                 r#"ls "$DATA/replicas""#,
                 r#"grep -las "$DATA/\(replicas\|containers\|machines\|packages\)" /proc/[0-9]*/cmdline | grep -v /proc/$$/"#,
-                r#"grep "$DATA/containers/storage/overlay/.*merged" /proc/self/mounts"#,
+                r#"grep "$DATA/containers/podman/storage/overlay/.*merged" /proc/self/mounts"#,
                 LIST_GROUPS,
             ];
             let mut left = left.map(|script| self.output_of(script)).concat();

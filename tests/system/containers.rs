@@ -216,7 +216,11 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     assert_eq!(node.shell("good", script), "33\nsite\na-rare-value\n99\na\n2\nNoNewPrivs:\t1\n");
     let volume = crate::common::volume_data(&node.data(), "good/0").unwrap();
     let owner = std::os::unix::fs::MetadataExt::uid(&fs::metadata(volume.join("a")).unwrap());
-    assert_eq!(owner, 2_000_000_033, "no user of the container is one of the node");
+    assert_eq!(
+        owner.checked_sub(2_000_000_000).map(|id| id % 65_536),
+        Some(33),
+        "no user of the container is one of the node"
+    );
     let on_disk = Command::new("grep")
         .args(["-rlsF", "-D", "skip", "--exclude-dir=merged", "a-rare-value"])
         .arg(node.data())
@@ -277,7 +281,7 @@ fn a_killed_podman_and_a_full_disk_are_named_and_overcome() {
     node.says("web", "podman was killed");
     node.says("web", "Podman was killed while it started");
     node.healthy("web");
-    let known = fs::read_to_string(format!("/proc/{agent}/root{data}/containers/podman.json")).unwrap();
+    let known = fs::read_to_string(format!("/proc/{agent}/root{data}/containers/podman/podman.json")).unwrap();
     let memory = serde_json::from_str::<Value>(&known).unwrap()["memory"].as_str().unwrap().to_owned();
     let containers = fs::read_dir(format!("{memory}/overlay-containers")).unwrap().flatten();
     assert_eq!(containers.filter(|entry| entry.path().is_dir()).count(), 1, "the first container is gone");

@@ -50,6 +50,6 @@ fn a_closure_in_a_container_conforms_and_stores_no_image() {
     node.join(&[]);
     let run = format!("container(nix(nix_file(\"busybox.nix\"), {COMMAND}))");
     conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true, has_limits: true });
-    let layers = std::fs::read_to_string(node.data().join("containers/storage/overlay-layers/layers.json"));
+    let layers = std::fs::read_to_string(node.data().join("containers/podman/storage/overlay-layers/layers.json"));
     assert!(!layers.unwrap_or_default().contains("id"));
 }

@@ -148,7 +148,7 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     let command = cluster.environment.command();
     let variables = command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
     let exports: String = variables.map(|(name, value)| format!("export {name}={}\n", quoted(value))).collect();
-    let arguments = cluster.agent_arguments("n1", &["s1"], &["--join", &token, "--systemd", "system"]);
+    let arguments = cluster.agent_arguments("n1", &["s1"], &joining_for_modules(&token));
     let words: Vec<String> = arguments.iter().map(|word| quoted(word.to_str().unwrap())).collect();
     let program = quoted(command.get_program().to_str().unwrap());
     let script = cluster.environment.write("agent.sh", &format!("{exports}exec {program} {}\n", words.join(" ")));
@@ -237,7 +237,7 @@ fn modules_conform() {
     let units = environment.write("units/log", "");
     let machine = Machine::start(&manager, units.parent().unwrap(), "");
     node.run_on(machine.first);
-    node.join(&["--systemd", "system", "--allow-user", "nobody"]);
+    node.join(&["--systemd", "system", "--allow-user", "nobody", "--allow-user", "root"]);
     let run = r#"nixos([nix_file("main.nix")], nixpkgs = "./nixos.nix")"#;
     conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
 }
@@ -273,9 +273,7 @@ fn the_mesh_knows_modules_by_their_control_groups() {
     let own = cluster.environment.command();
     agent.envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
     agent.arg(own.get_program()).args(["agent", "--node", "n41", "--address", &address]);
-    agent
-        .args(["--server", &cluster.url("s1"), "--join", &token, "--systemd", "system", "--data"])
-        .arg(cluster.data("n41"));
+    agent.args(joining_for_modules(&token)).args(["--server", &cluster.url("s1"), "--data"]).arg(cluster.data("n41"));
     cluster.start_process("n41", &mut agent, &BTreeMap::new());
     cluster.until_heard(&["n41"]);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
@@ -305,4 +303,9 @@ fn the_mesh_knows_modules_by_their_control_groups() {
         all_healthy(status) && service(status, "web")["replicas"][0]["pid"] != *before
     });
     assert_eq!(status_of("web", api), 200);
+}
+
+/// Returns the options of an agent that joins with `token` and can run NixOS modules.
+fn joining_for_modules(token: &str) -> [&str; 4] {
+    ["--join", token, "--systemd=system", "--allow-user=root"]
 }

@@ -146,11 +146,11 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
     let only_own = names(&mut own.keys());
     let only_declared = names(&mut declared.keys().filter(|name| !shared.contains(&name.as_str())));
     let expected = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
-    let agents = ["After", "Description", "PartOf", "Restart", "RestartSec", "StandardError", "StandardOutput"];
+    let agents = ["After", "Description", "PartOf", "Restart", "StandardError", "StandardOutput"];
     assert_eq!(only_own, expected(&[&agents[..], &["StartLimitIntervalSec", "WorkingDirectory"]].concat()));
     assert_eq!(only_declared, expected(&["Restart", "RestartMaxDelaySec", "RestartSec", "RestartSteps"]));
-    assert_eq!((&own["Restart"], &declared["Restart"]), (&vec!["always".into(), "no".to_owned()], &json!("always")));
-    assert_eq!(own["Description"], ["Replica %i of web"]);
+    assert_eq!((&own["Restart"], &declared["Restart"]), (&vec!["no".to_owned()], &json!("always")));
+    assert_eq!(own["Description"], ["Replica 0 of web"]);
     assert_eq!(unit["description"], "Replica 0 of web");
     assert_eq!(
         (unit["after"].clone(), own["After"].clone()),

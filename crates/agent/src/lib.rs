@@ -10,6 +10,8 @@
 //! - **log sink**: a destination outside the cluster that gets the output of replicas.
 //! - **activation**: the switch of a node to another NixOS system, and back if the new one fails.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod accounts;
 mod activation;
 mod agent;

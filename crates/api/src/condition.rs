@@ -58,6 +58,10 @@ pub enum ConditionKind {
     VolumeConflict,
     /// A replica or job waits for its data.
     VolumeUnavailable,
+    /// A volume takes more space than its declared size.
+    VolumeSizeExceeded,
+    /// A service or job names a service or job that another team has removed, or a port that it has changed.
+    DanglingReference,
     /// Replicas of a service exit again and again.
     CrashLoop,
     /// A service has no healthy replica.

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
 use icefield_plan::{Endpoint, GenerationNumber};
-use icefield_spec::{Bytes, Cpu, Host, Millis, PortRange, Revision, ServiceName, Timestamp};
+use icefield_spec::{Bytes, Cpu, Host, Millis, Name, PortRange, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -222,6 +222,9 @@ pub struct ReplicaReport {
     /// True if it is in a crash loop. [`Self::state`] is then that of its present process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
+    /// The key of a volume that takes more space than its declared size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oversized_volume: Option<Name>,
     /// A message: how its last process ended, or what its health check answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,

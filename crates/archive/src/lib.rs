@@ -13,7 +13,7 @@ mod layer;
 mod pack;
 mod unpack;
 
-pub use exact::{ExactUnpackError, UnpackedExactly, pack_exactly, size_of, unpack_exactly};
+pub use exact::{ExactUnpackError, UnpackedExactly, pack_exactly, unpack_exactly};
 pub use extract::{extract, extract_files};
 pub use layer::clean_layer;
 pub use pack::pack;

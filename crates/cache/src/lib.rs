@@ -7,6 +7,8 @@
 //!   whoever sends it. That is why packages are NARs: nodes exchange them like closures.
 //! - An apply is accepted only when a majority of the servers has its packages. A server that lacks one gets it from the others.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod blocking_permit;
 mod cache_info;
 mod checker;

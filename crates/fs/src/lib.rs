@@ -1,7 +1,9 @@
-//! Atomic replacement of files. All state files are written through this crate.
+//! Atomic replacement of files, and [`untrusted`] directory trees. All state files are written through this crate.
 //!
 //! The content goes to a temporary file beside the target, which is then renamed. For durability, the file is flushed before the
 //! rename and its directory after it (Pillai et al., "All File Systems Are Not Created Equal", 2014).
+
+pub mod untrusted;
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};

@@ -7,6 +7,14 @@ use icefield_spec::Bytes;
 /// The reason why something could not be built or fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum NixError {
+    /// A path to fetch is a derivation, or is not a direct child of the store.
+    #[error("{path} is not a build output in the Nix store {store}")]
+    NotAnOutput {
+        /// The path.
+        path: icefield_spec::StorePath,
+        /// The store's directory.
+        store: String,
+    },
     /// The program does not exist.
     #[error(
         "there is no program {program:?}; install Nix (nixos.org/download, or the package nix-bin of Debian), or name it by \

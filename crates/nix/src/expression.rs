@@ -9,7 +9,7 @@ use icefield_spec::{AttributePath, Base, Microvm, Name, NixModule, NixSource, Vm
 
 use crate::reference::Reference;
 use crate::scope::Scope;
-use crate::{ImageOrder, Nix, NixError, unit};
+use crate::{ImageOrder, Nix, NixError};
 
 /// The text of each file by its path within the folder. Nix builds `build.nix`.
 pub(crate) type Files = BTreeMap<String, String>;
@@ -40,17 +40,14 @@ impl Writer<'_> {
         source: &NixSource,
         command: &[String],
     ) -> Result<Files, NixError> {
-        let declared = |reason: String| NixError::Declared { what: what.to_owned(), reason };
         let mut files = Files::new();
         let package = self.package(what, source, &mut files)?;
-        let text = unit::text(name, command).map_err(|error| declared(error.to_string()))?;
-        files.insert(format!("tree/lib/systemd/system/icefield-{name}@.service"), text);
         let words: Vec<String> = command.iter().map(|word| nix_string(word)).collect();
         let manifest = format!("{{\n  service = {};\n  command = [ {} ];\n}}\n", nix_string(name), words.join(" "));
         let mut out = head(what, system);
         let _ = write!(
             out,
-            "icefield.unit {{\n  name = {};\n  package = {package};\n  tree = ./tree;\n  manifest = {};\n}}\n",
+            "icefield.unit {{\n  name = {};\n  package = {package};\n  manifest = {};\n}}\n",
             nix_string(&format!("icefield-{name}")),
             nix_string(&manifest),
         );

@@ -85,12 +85,11 @@ in
     }:
     programsOf what (pick what attribute nixpkgs);
 
-  # A folder with the programs of a package and the unit that runs one of them.
+  # A directory with the programs of a package.
   unit =
     {
       name,
       package,
-      tree,
       manifest,
     }:
     derivation {
@@ -102,13 +101,6 @@ in
         "5"
         "1"
         package
-        "true"
-        "4"
-        "1"
-        (builtins.path {
-          name = "${name}-unit";
-          path = tree;
-        })
       ];
       preferLocalBuild = true;
       allowSubstitutes = false;

@@ -39,7 +39,7 @@ in
     ];
     unitConfig.StartLimitIntervalSec = 0;
     serviceConfig = {
-      ExecStart = "${package}/bin/icefield machine join -- --systemd system";
+      ExecStart = "${package}/bin/icefield machine join -- --systemd system --allow-user root";
       Restart = "always";
       RestartSec = "1s";
       # A machine of Kubernetes runs no agent.

@@ -25,7 +25,6 @@ mod scope;
 mod settings;
 mod store;
 mod target;
-mod unit;
 mod version;
 
 pub use build::{Build, Builder, Event};

@@ -1,5 +1,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use icefield_spec::StorePath;
@@ -45,12 +46,21 @@ impl Nix {
     /// exists. Missing paths are fetched; nothing is evaluated or built from source.
     ///
     /// # Errors
-    /// Fails if no source has the path, or if it has no trusted signature.
+    /// Fails if no source has the path, if it has no trusted signature, or if it is a derivation or not directly in this
+    /// store.
     pub fn realise(&self, path: &StorePath, root: &Path, sources: &Sources) -> Result<(), NixError> {
+        let store = self.config().store_folder();
+        if Path::new(path.as_str()).parent() != Some(Path::new(store)) || path.as_str().ends_with(".drv") {
+            return Err(NixError::NotAnOutput { path: path.clone(), store: store.to_owned() });
+        }
         if let Some(folder) = root.parent() {
             fs::create_dir_all(folder).map_err(NixError::file("create", folder))?;
         }
-        let mut command = self.command(["build", path.as_str(), "--out-link"]);
+        // Unlike `nix build`, `nix-store` has no evaluator, and so cannot take a path for a flake.
+        let sibling = Path::new(&self.config().program).with_file_name("nix-store");
+        let mut command = Command::new(if sibling.exists() { sibling } else { "nix-store".into() });
+        command.args(self.config().store.iter().flat_map(|store| ["--store", store]));
+        command.args(["--realise", path.as_str(), "--add-root"]);
         command.arg(root).args(["--max-jobs", "0", "--builders", ""]).args(sources.options());
         Call::new(command, format!("fetching {path}")).timeout(COPY_TIMEOUT).run().map(drop)
     }

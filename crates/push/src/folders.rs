@@ -4,7 +4,6 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -100,12 +99,8 @@ impl Folders {
 
 /// Removes a folder, even if a build or Nix has made parts of it read-only.
 pub fn remove_tree(folder: &Path) {
-    if fs::remove_dir_all(folder).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
-        // If this fails, so does the next step.
-        let _ = Command::new("chmod").args(["-R", "u+rwX", "--"]).arg(folder).output();
-        if let Err(error) = fs::remove_dir_all(folder) {
-            tracing::warn!(%error, folder = %folder.display(), "a folder cannot be removed");
-        }
+    if let Err(error) = icefield_fs::untrusted::remove_tree(folder) {
+        tracing::warn!(%error, directory = %folder.display(), "cannot remove a directory");
     }
 }
 

@@ -31,6 +31,8 @@
 //! - No program of a pushed repository runs outside of a sandbox, and nothing that comes out of one is trusted: packages and closures are
 //!   checked against their names, and the spec by the servers, like any user's.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod endpoint;
 mod error;
 mod folders;

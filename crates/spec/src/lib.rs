@@ -98,7 +98,7 @@ pub use dependency::Dependency;
 pub use discovery::{DOMAIN, FixedPorts};
 pub use gateway::{Acme, AcmeChallenge, Gateway, GatewayTls};
 pub use gateway_report::{GatewayReport, RoutedRequests};
-pub use host::{Host, InvalidHost};
+pub use host::{CLOUD_METADATA_NETWORKS, Host, InvalidHost};
 pub use http_check::{CheckTls, HttpCheck, HttpMethod, InvalidStatus, StatusRange};
 pub use image::{Dockerfile, Image, ImageFiles, ImageReference, InvalidImage, StoredImage};
 pub use job::Job;

@@ -168,6 +168,11 @@ impl Unit {
         self.volumes.keys().map(|key| (key.clone(), format!("{directory}/{key}"))).collect()
     }
 
+    /// Returns the names of the ports that are for UDP only.
+    pub fn udp_ports(&self) -> impl Iterator<Item = &Name> {
+        self.ports.iter().filter(|(_, port)| matches!(port, Port::Udp(_))).map(|(name, _)| name)
+    }
+
     /// Returns the protocols of the ports that are not for both TCP and UDP.
     pub fn port_protocols(&self) -> BTreeMap<Name, Protocols> {
         let protocols = self.ports.iter().map(|(name, port)| (name.clone(), port.claim(0).protocols));
@@ -192,7 +197,9 @@ impl Unit {
         if self.user.as_ref().is_some_and(SystemUser::is_root) {
             return user.collect();
         }
-        user.chain(self.process.privileges()).collect()
+        // systemd runs the units of NixOS modules as they say, which may be as root.
+        let for_modules = matches!(self.run, Run::Nixos { .. }).then(|| Privilege::User(SystemUser::root()));
+        user.chain(for_modules).chain(self.process.privileges()).collect()
     }
 
     /// Returns the revision of a service with this unit.

@@ -300,6 +300,7 @@ impl Host {
                 message: None,
                 memory_kills: 0,
                 crash_loop: false,
+                oversized_volume: None,
                 exit: None,
             })
         };

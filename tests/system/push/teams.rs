@@ -247,9 +247,12 @@ fn a_build_reaches_neither_the_servers_own_ports_nor_a_clouds_metadata() {
     let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
     let private = TcpListener::bind("127.0.0.1:0").unwrap();
     private.set_nonblocking(true).unwrap();
-    for (host, reason) in
-        [("127.0.0.1", "refused"), ("10.0.2.2", "unreachable"), ("169.254.169.254", "No route to host")]
-    {
+    for (host, reason) in [
+        ("127.0.0.1", "refused"),
+        ("10.0.2.2", "unreachable"),
+        ("169.254.169.254", "No route to host"),
+        ("168.63.129.16", "No route to host"),
+    ] {
         let url = format!("http://{host}:{}/x", private.local_addr().unwrap().port());
         anna.commit(&[("icefield.star", &format!("service(\"web\", run = exec([\"x\"], package = fetch({url:?})))"))]);
         anna.refused("shop", "main", reason);

@@ -1,6 +1,7 @@
 //! The machine's users that services run as.
 
 mod account;
+mod container_ids;
 mod numbers;
 mod passwd;
 mod rights;
@@ -8,9 +9,10 @@ mod rights;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use icefield_spec::{Privilege, ServiceName, SystemGroup, SystemUser, Unit};
+use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
 
 pub(crate) use account::Account;
+pub(crate) use container_ids::ContainerIds;
 use numbers::Numbers;
 pub use numbers::SERVICE_UIDS;
 use passwd::Passwd;
@@ -18,6 +20,9 @@ use passwd::Passwd;
 use crate::data::Home;
 use crate::data::access::closed_ancestor;
 use crate::driver::NotStarted;
+
+/// The user that owns the sockets of requests which the agent makes for a tenant.
+pub(crate) const TENANT_REQUESTS_UID: u32 = *SERVICE_UIDS.start() - 1;
 
 /// The machine's users that an agent runs services as.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,15 +45,14 @@ pub(crate) struct Accounts {
     users: ServiceUsers,
     numbers: Mutex<Numbers>,
     /// The agent's data folder.
-    root: PathBuf,
+    home: Home,
     /// The error that [`Accounts::check_access`] found at the start.
     closed: Option<ClosedFolder>,
 }
 
 impl Accounts {
     pub(crate) fn open(users: ServiceUsers, home: &Home) -> Self {
-        let root = home.root().to_owned();
-        let mut accounts = Self { users, numbers: Mutex::new(Numbers::open(home)), root, closed: None };
+        let mut accounts = Self { users, numbers: Mutex::new(Numbers::open(home)), home: home.clone(), closed: None };
         accounts.closed = accounts.check_access().err();
         accounts
     }
@@ -58,7 +62,7 @@ impl Accounts {
     /// # Errors
     /// They cannot.
     fn check_access(&self) -> Result<(), ClosedFolder> {
-        match closed_ancestor(&self.root).filter(|_| matches!(self.users, ServiceUsers::Own { .. })) {
+        match closed_ancestor(self.home.root()).filter(|_| matches!(self.users, ServiceUsers::Own { .. })) {
             None => Ok(()),
             Some(folder) => Err(ClosedFolder(folder.to_owned())),
         }
@@ -99,7 +103,19 @@ impl Accounts {
             home: work.to_owned(),
             names: Some(names.to_owned()),
         };
+        if matches!(unit.run, Run::Nixos { .. })
+            && allowed.is_some_and(|allowed| !allowed.iter().filter_map(user_of).any(SystemUser::is_root))
+        {
+            return Err(NotStarted::for_good(
+                "NixOS modules run as root in part: start the agent with --allow-user root",
+            ));
+        }
         let mut account = match user {
+            // Images expect to start as root, and to have other users.
+            None if matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
+                let ids = ContainerIds::of(&self.home, service.namespace()).map_err(NotStarted::for_now)?;
+                Account { names: None, ..unlisted(ids.first) }
+            }
             None => {
                 let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
                 let number = numbers.of(service, &passwd);
@@ -212,7 +228,7 @@ fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
 fn is_user_of(allowed: &Privilege, account: &Account, passwd: &Passwd) -> bool {
     let Some(user) = user_of(allowed) else { return false };
     let number = user.number().or_else(|| passwd.find(user).map(|found| found.uid));
-    number == Some(account.uid) && !SERVICE_UIDS.contains(&account.uid)
+    number == Some(account.uid) && !is_own(account.uid) && !ContainerIds::ALL.contains(&account.uid)
 }
 
 #[cfg(test)]

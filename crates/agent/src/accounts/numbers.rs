@@ -97,7 +97,7 @@ pub(super) enum NumberError {
 
 /// Returns the users that own the directories of replicas and volumes, or their direct entries. These are all paths that a
 /// service's user can own for long.
-fn owners(home: &Home) -> BTreeSet<u32> {
+pub(super) fn owners(home: &Home) -> BTreeSet<u32> {
     let within = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let own: Vec<PathBuf> = [home.replicas(), home.volumes()].into_iter().flat_map(within).collect();
     let inner: Vec<PathBuf> = own.iter().cloned().flat_map(within).collect();

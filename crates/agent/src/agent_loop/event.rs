@@ -15,7 +15,7 @@ use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
 use crate::replica::NumberedRunEvent;
 use crate::servers::AnsweredHeartbeat;
-use crate::volumes::Scan;
+use crate::volumes::{Oversized, Scan};
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(crate) enum AgentEvent {
@@ -41,6 +41,8 @@ pub(crate) enum AgentEvent {
     ClosureFetched(FetchedClosure),
     /// A driver has prepared a unit, or could not.
     UnitPrepared(PreparedUnit),
+    /// The volumes that exceed their sizes have changed.
+    VolumesMeasured(Oversized),
     /// The firewall has other rules, or cannot be written.
     FirewallChanged(FirewallState),
     /// The reason why the agent is not the machine's name server; `None` if it is again.
@@ -67,6 +69,7 @@ impl AgentLoop {
                 self.on_run_event(event);
                 self.update_mesh();
             }
+            AgentEvent::VolumesMeasured(oversized) => self.volume_scans.oversized = oversized,
             AgentEvent::FirewallChanged(state) => self.on_firewall_changed(state),
             AgentEvent::ResolvConfChanged(problem) => self.resolv_conf_problem = problem,
             AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),

@@ -5,15 +5,17 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use icefield_plan::{NodePlan, PlannedMesh, ReplicaId};
-use icefield_spec::{LocalService, Mesh, MeshConfig, Run, ServiceName, Unit};
+use icefield_fs::untrusted::remove_tree;
+use icefield_plan::{NodePlan, PlannedMesh, PlannedReplica, ReplicaId};
+use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
 use tokio::sync::watch;
 
 use super::AgentLoop;
 use super::server_link::set;
 use crate::data::{Home, access, record};
-use crate::driver::first_process_of_container;
-use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets, container_addresses};
+use crate::driver::bridge_address;
+use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets};
+use crate::replica::listening_addresses;
 use crate::systemd::{SystemdManager, service_group};
 
 /// The state of the mesh on this node.
@@ -50,6 +52,12 @@ impl NodeMesh {
 
 fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
     Arc::new(book.filter(|book| book.is_published).map(|book| book.targets.clone()).unwrap_or_default())
+}
+
+/// Returns the TCP ports of a replica. A team may have declared UDP ports before the cluster got its mesh.
+fn tcp_ports(plan: &NodePlan, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
+    let udp: Vec<&Name> = plan.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
+    replica.ports.iter().filter(move |(name, _)| !udp.contains(name)).map(|(name, number)| (*number, name.clone()))
 }
 
 /// True for a node with a loopback address, which shares its machine and its firewall with other nodes.
@@ -102,7 +110,7 @@ impl AgentLoop {
         if let (true, Ok(program)) = (book.is_redirected, self.launcher.drivers.host.tool("nft")) {
             Firewall { program }.remove();
         }
-        let _ = std::fs::remove_dir_all(self.launcher.home.mesh());
+        let _ = remove_tree(&self.launcher.home.mesh());
         let _ = record::delete(&self.launcher.home.mesh_addresses());
     }
 
@@ -128,7 +136,7 @@ impl AgentLoop {
                 _ => mesh.members.contains_key(&id.service),
             };
             let user = is_guarded.then(|| self.user_of(plan, id)).flatten();
-            listeners.extend(replica.ports.values().filter_map(|port| Some((*port, user?))));
+            listeners.extend(tcp_ports(plan, id, replica).filter_map(|(port, _)| Some((port, user?))));
         }
         listeners
     }
@@ -145,7 +153,7 @@ impl AgentLoop {
                 own.folders.insert(self.launcher.home.replica(id).root().to_owned());
                 if let Some(rules) = mesh.members.get(&id.service) {
                     own.allow.clone_from(rules);
-                    own.ports.extend(replica.ports.iter().map(|(name, number)| (*number, name.clone())));
+                    own.ports.extend(tcp_ports(plan, id, replica));
                 }
             }
         }
@@ -199,13 +207,34 @@ impl AgentLoop {
                 }
             }
             if let Some(own) = config.local.get_mut(&id.service).filter(|_| config.is_redirected) {
-                own.containers.extend(
-                    first_process_of_container(&run.order, &run.home).into_iter().flat_map(container_addresses),
-                );
+                own.containers.extend(bridge_address(&run.home));
             }
         }
+        self.leave_out_host_ports(&mut input, before.as_ref());
         input.groups = self.groups_of_modules(plan);
         set(&self.mesh.input, Some(input));
+    }
+
+    /// Removes the ports of the machine's own programs, or a tenant could have sshd's closed by declaring it. A replica starts only
+    /// once the mesh has its ports, so whatever uses a new one is no replica.
+    fn leave_out_host_ports(&self, input: &mut MeshInput, before: Option<&MeshConfig>) {
+        let ports = |config: &MeshConfig| -> BTreeSet<u16> {
+            config.local.values().flat_map(|local| local.ports.keys().copied()).collect()
+        };
+        let running =
+            self.runs.iter().filter(|(_, run)| run.process.is_some()).flat_map(|(_, run)| run.order.tcp_ports());
+        let known: BTreeSet<u16> =
+            before.into_iter().flat_map(ports).chain(running.map(|(_, number)| number)).collect();
+        let new = &ports(&input.config) - &known;
+        if input.firewall.is_none() || new.is_empty() {
+            return;
+        }
+        for port in listening_addresses().map(|address| address.port()).filter(|port| new.contains(port)) {
+            input.listeners.remove(&port);
+            for local in input.config.local.values_mut() {
+                local.ports.remove(&port);
+            }
+        }
     }
 
     /// Returns the control groups of the services whose NixOS modules are planned here or still run.

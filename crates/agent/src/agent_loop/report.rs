@@ -19,6 +19,7 @@ impl AgentLoop {
         let mut replicas = self.state.report(self.now());
         for (_, report) in &mut replicas {
             report.memory_kills = self.runs.get(&report.replica).map_or(0, |run| run.memory_kills.count);
+            report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
         }
         let problems = self.problems();
         link.publish(Report {

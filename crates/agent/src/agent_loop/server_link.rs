@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{IdentityFolder, Keeper, Keyring};
 use icefield_plan::GenerationNumber;
@@ -17,7 +18,7 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
-use crate::host::{FirewallKeeper, keep_registered};
+use crate::host::{FirewallKeeper, guard_metadata, keep_registered};
 use crate::mesh::MeshKeeper;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::process::boot_id;
@@ -167,6 +168,8 @@ impl AgentLoop {
         if let Some(discovery) = self.discovery.take() {
             link.tasks.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
         }
+        let limits = volumes::watch_limits(home.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
+        link.tasks.spawn(limits.map(drop));
         let sessions = session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone());
         let usage = usage::router(home.clone(), self.config.node.clone());
         let sends = volumes::routes::for_nodes(self.holds.clone());
@@ -187,6 +190,9 @@ impl AgentLoop {
     fn manage_host(&self, servers: &Servers, tasks: &mut JoinSet<()>) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
             tasks.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
+        }
+        if let Some(is_blocked) = self.config.host.blocks_metadata {
+            tasks.spawn(guard_metadata(Arc::clone(&self.launcher.drivers), is_blocked));
         }
         if let Some(firewall) = &self.firewall {
             let keeper = FirewallKeeper {

@@ -7,12 +7,15 @@ use std::time::Duration;
 use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{NodePlan, PlannedReplica, PlannedVolume, ReplicaId};
 use icefield_spec::{Name, Unit};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
 use crate::core::Moment;
 use crate::driver::NotStarted;
-use crate::volumes::{NodeVolumes, ReplicaVolumes, Scan, SentVolume, VolumeStore, WantedVolume};
+use crate::volumes::{
+    NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore, WantedVolume,
+};
 
 /// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,12 +26,20 @@ pub(super) struct VolumeScans {
     /// The time of the next scan; `None` if nothing calls for one.
     due: Option<Moment>,
     is_running: bool,
+    pub(super) limits: watch::Sender<Vec<VolumeLimit>>,
+    pub(super) oversized: Oversized,
 }
 
 impl VolumeScans {
     /// Scans the disk for the first time, so that the first heartbeat has the volumes.
     pub(super) fn new(store: &VolumeStore) -> Self {
-        Self { last: store.sync(&[]), due: None, is_running: false }
+        Self {
+            last: store.sync(&[]),
+            due: None,
+            is_running: false,
+            limits: watch::Sender::default(),
+            oversized: Oversized::default(),
+        }
     }
 
     /// Asks for a scan as soon as possible.
@@ -51,6 +62,8 @@ impl AgentLoop {
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
         let wanted = self.generation.plan().map(wanted_volumes).unwrap_or_default();
+        let limits = self.generation.plan().map(|plan| VolumeLimit::all(&self.launcher.home, plan));
+        self.volume_scans.limits.send_replace(limits.unwrap_or_default());
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
             let scan = spawn_blocking(move || store.sync(&wanted)).await;
@@ -80,6 +93,12 @@ impl AgentLoop {
         let mut held = self.holds.reasons();
         for send in self.generation.plan().into_iter().flat_map(|plan| plan.sends.values()) {
             held.insert(send.replica.clone(), format!("waits until its volumes are copied to {}", send.to));
+        }
+        for (id, key) in &self.volume_scans.oversized.stopped {
+            held.insert(
+                id.clone(),
+                format!("stopped: its volume {key:?} exceeds its size, and the disk is running low"),
+            );
         }
         self.state.set_held(held);
     }

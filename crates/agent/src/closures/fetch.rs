@@ -188,6 +188,7 @@ mod tests {
             "#!/bin/sh\ncase \"$*\" in --version) echo 'nix (Nix) 2.26.3' ;; *cache.invalid*) ;; *) exit 1 ;; esac\n";
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        fs::hard_link(&program, home.path().join("nix-store")).unwrap();
         let sources = Sources {
             substituters: vec!["http://cache.invalid".into()],
             trusted_keys: vec![SecretKey::generate("k").unwrap().public().to_string()],

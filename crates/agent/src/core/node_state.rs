@@ -175,6 +175,7 @@ impl NodeState {
                 since: Millis::default(),
                 restarts: replica.restarts,
                 crash_loop: replica.is_crash_looping(),
+                oversized_volume: None,
                 message: waits_for.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
                 memory_kills: 0,
                 exit: replica.exit(),

@@ -77,7 +77,12 @@ fn check(folder: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullDisk
 
 /// Returns true if the disk that contains `directory` has so little room that old releases should be deleted.
 pub(crate) fn is_under_pressure(directory: &Path) -> bool {
-    Space::of(directory).is_ok_and(|space| space.is_under_pressure())
+    free_under_pressure(directory).is_some()
+}
+
+/// Returns the free bytes on the disk that contains `directory`, if it [`is_under_pressure`].
+pub(crate) fn free_under_pressure(directory: &Path) -> Option<u64> {
+    Space::of(directory).ok().filter(Space::is_under_pressure).map(|space| space.free)
 }
 
 /// The space of a file system in bytes.

@@ -27,7 +27,8 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// fetching/<hash>/       the parts of a closure that is being fetched
 /// closures/<hash>-<name> a link that keeps a closure in the Nix store
 /// packages/<hash>/       the files that come with a program, read-only
-/// containers/            the images of Podman, and what containers write
+/// container-ids.json     the user IDs of each namespace's containers
+/// containers/podman/     the images of Podman, and what containers write
 /// machines/              the disks, kernels and snapshots that virtual machines share
 /// mounts/web-3/data/     the mount point of a network volume of web/3
 /// volumes/vol-…/         a volume on this disk, which stays when its replica goes
@@ -165,6 +166,16 @@ impl Home {
 
     pub(crate) fn containers(&self) -> PathBuf {
         self.root.join("containers")
+    }
+
+    /// Returns Podman's directory. It is deleted after each boot, so the mounts that hide it from services are on its parent.
+    pub(crate) fn podman(&self) -> PathBuf {
+        self.containers().join("podman")
+    }
+
+    /// Returns the file with each namespace's range of user IDs for containers.
+    pub(crate) fn container_ids(&self) -> PathBuf {
+        self.root().join("container-ids.json")
     }
 
     pub(crate) fn machines(&self) -> PathBuf {

@@ -7,5 +7,5 @@ mod home;
 pub(crate) mod record;
 
 pub(crate) use access::Access;
-pub(crate) use disk::{DiskWatch, is_under_pressure};
+pub(crate) use disk::{DiskWatch, free_under_pressure, is_under_pressure};
 pub(crate) use home::{Home, ReplicaHome, VolumeHome, replica_of};

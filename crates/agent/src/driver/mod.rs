@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use icefield_plan::ReplicaId;
 use icefield_spec::{Name, Run, StorePath, Unit};
 
-pub(crate) use container::{first_process_of_container, network_hook};
+pub(crate) use container::{bridge_address, network_hook};
 pub(crate) use host::DriverHost;
 pub use host::GuestConfig;
 pub(crate) use search::{NoProgram, find_program};
@@ -78,7 +78,7 @@ pub(crate) trait Driver: Sync {
     }
 
     /// Returns the machine's user for a replica, given the one that the service has.
-    fn account(&self, _host: &DriverHost, _unit: &Unit, own: Option<Account>) -> Option<Account> {
+    fn account(&self, _host: &DriverHost, own: Option<Account>) -> Option<Account> {
         own
     }
 

@@ -8,8 +8,6 @@ mod peer_security;
 mod read_only_cache;
 
 use std::collections::HashMap;
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,6 +20,7 @@ use icefield_cache::{
     Cache, CacheInfo, Closures, FetchOptions, Fetcher, Folder, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
     Server, StoreDir, UnpackedPackages,
 };
+use icefield_fs::untrusted::remove_tree;
 use icefield_nix::{NixConfig, Sources};
 use icefield_spec::{Name, StorePath};
 use tokio::net::TcpListener;
@@ -101,9 +100,7 @@ impl Exchange {
         let folder = home.fetching();
         let packages = home.packages();
         // Closures that an earlier agent was fetching are fetched from the beginning.
-        if let Err(error) = fs::remove_dir_all(&folder)
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = remove_tree(&folder) {
             tracing::warn!(%error, folder = %folder.display(), "the rest of fetched closures cannot be removed");
         }
         let parse = |key: &String| match key.parse() {
@@ -243,9 +240,7 @@ impl Exchange {
 
     fn clear(&self, hash: PathHash) {
         // A file that is being sent is open, so the other node still gets all of it.
-        if let Err(error) = fs::remove_dir_all(self.folder.join(hash.as_str()))
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = remove_tree(&self.folder.join(hash.as_str())) {
             tracing::warn!(%hash, %error, "the fetched parts of a closure stay until the next start");
         }
     }

@@ -1,11 +1,13 @@
 //! The changes that an installed agent makes to its machine: it registers as a name server, and closes replicas' ports to the outside.
 
 mod firewall;
+mod metadata;
 mod resolv_conf;
 mod sshd;
 
 pub use firewall::{FIREWALL_TABLE, is_public};
 pub(crate) use firewall::{FirewallKeeper, FirewallState, NodePorts};
+pub(crate) use metadata::guard_metadata;
 pub(crate) use resolv_conf::keep_registered;
 
 /// The parts of its machine's configuration that an agent manages.
@@ -16,4 +18,6 @@ pub struct HostConfig {
     pub resolv_conf: Option<std::path::PathBuf>,
     /// True if only other nodes may connect to replicas, except at public ports. It needs root and `nft`.
     pub firewall: bool,
+    /// True if services are kept from the cloud's metadata service; `None` leaves the machine's rules alone. It needs root and `nft`.
+    pub blocks_metadata: Option<bool>,
 }

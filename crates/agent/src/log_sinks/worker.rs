@@ -60,7 +60,7 @@ impl Worker {
                 _ => order.secrets.clone().map_err(Failure::new).and_then(|secrets| {
                     // A new address or a new secret deserves a new try at once.
                     failures = 0;
-                    Destination::new(&order.sink.to, &secrets, &self.context)
+                    Destination::new(&order.sink, &secrets, &self.context)
                 }),
             };
             let sent = match target {

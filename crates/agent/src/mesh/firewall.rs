@@ -2,7 +2,6 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
@@ -198,12 +197,4 @@ fn protected_containers(config: &MeshConfig) -> Option<String> {
 fn set(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let items: BTreeSet<String> = items.into_iter().map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| format!("{{ {} }}", Vec::from_iter(items).join(", ")))
-}
-
-/// Returns the addresses in the network namespace of a container's process, except those for loopback.
-pub(crate) fn container_addresses(process: u32) -> BTreeSet<Ipv4Addr> {
-    let routes = fs::read_to_string(format!("/proc/{process}/net/fib_trie")).unwrap_or_default();
-    let own = routes.lines().zip(routes.lines().skip(1)).filter(|(_, kind)| kind.trim() == "/32 host LOCAL");
-    let addresses = own.filter_map(|(line, _)| line.rsplit(' ').next()?.parse::<Ipv4Addr>().ok());
-    addresses.filter(|address| !address.is_loopback()).take(8).collect()
 }

@@ -9,5 +9,5 @@ mod firewall;
 mod keeper;
 
 pub(crate) use addresses::{AddressBook, MeshTargets, through_mesh};
-pub(crate) use firewall::{Firewall, container_addresses};
+pub(crate) use firewall::Firewall;
 pub(crate) use keeper::{MeshInput, MeshKeeper, MeshState, read_from_proxy};

@@ -75,7 +75,7 @@ async fn own_metrics(
         return error_response(ErrorCode::NotFound, "the replica does not run");
     };
     let mut text = Vec::new();
-    match scrape::scrape(&order.incarnation, &endpoint, |piece| text.extend_from_slice(piece), |_| {}).await {
+    match scrape::scrape(&order, &endpoint, |piece| text.extend_from_slice(piece), |_| {}).await {
         Ok(()) => text.into_response(),
         Err(error) => error_response(ErrorCode::Conflict, error.to_string()),
     }

@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 
 use super::scrape::{ScrapeError, scrape};
 use super::{Meter, round_trips};
-use crate::core::Incarnation;
 use crate::servers::Servers;
+use crate::shim::RunOrder;
 use crate::time::since_1970;
 use crate::usage::Measured;
 
@@ -146,7 +146,7 @@ async fn scrape_all(
     for ((id, baseline), now) in baselines.iter_mut().zip(running.values()) {
         let Some(endpoint) = order.scrape.get(&id.service).cloned() else { continue };
         let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.rests <= Instant::now()) else { continue };
-        let (id, run, replica) = (id.clone(), baseline.run, now.order.incarnation.clone());
+        let (id, run, replica) = (id.clone(), baseline.run, now.order.clone());
         scrapes.spawn(async move {
             let result = scraper.scrape(&replica, &endpoint).await.map_err(|error| format!("{id}: {error}"));
             Scraped { id, run, scraper, result }
@@ -206,11 +206,7 @@ impl Baseline {
 
 impl Scraper {
     /// Returns the replica's own metrics since the last time.
-    async fn scrape(
-        &mut self,
-        replica: &Incarnation,
-        endpoint: &MetricsEndpoint,
-    ) -> Result<ServiceSample, ScrapeError> {
+    async fn scrape(&mut self, replica: &RunOrder, endpoint: &MetricsEndpoint) -> Result<ServiceSample, ScrapeError> {
         let (start, mut totals, histograms) = (Instant::now(), Totals::default(), endpoint.request_metrics());
         let scraped = scrape(replica, endpoint, |_| {}, |reading| totals.add(reading, &histograms)).await;
         // A replica that is expensive and gives nothing must not keep the agent busy.

@@ -13,8 +13,8 @@ use icefield_spec::MetricsEndpoint;
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
 
-use crate::core::Incarnation;
 use crate::probe::Target;
+use crate::shim::RunOrder;
 
 /// The time for a whole scrape.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ pub(super) enum ScrapeError {
 
 /// Scrapes a replica. `on_piece` gets the text, and `visit` each value in it.
 pub(super) async fn scrape(
-    replica: &Incarnation,
+    replica: &RunOrder,
     endpoint: &MetricsEndpoint,
     mut on_piece: impl FnMut(&[u8]),
     mut visit: impl FnMut(&Reading<'_>),
@@ -47,8 +47,7 @@ pub(super) async fn scrape(
         ScrapeError::NoAnswer(error.to_string())
     }
     let scraping = async {
-        let port = replica.ports.get(&endpoint.port).ok_or_else(|| failed("this revision does not have the port"))?;
-        let target = Target::at(&replica.address, *port).await;
+        let target = Target::new(replica, &endpoint.port).await.map_err(failed)?;
         let (reader, writer) = target.connect().await.map_err(failed)?.into_split();
         // The library reads provisional answers for as long as they come.
         let limited = tokio::io::join(reader.take(2 * TextReader::BYTES_OF_REPLICA as u64), writer);

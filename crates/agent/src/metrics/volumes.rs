@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use icefield_api::VolumeCounters;
-use icefield_archive::size_of;
+use icefield_fs::untrusted::disk_usage;
 use icefield_spec::Bytes;
 use rustix::fs::statvfs;
 
@@ -53,7 +53,7 @@ impl VolumeUse {
 fn measure(folder: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
     let disk = statvfs(folder).ok()?;
     Some(VolumeCounters {
-        used: size_of(folder, MEASURING).ok()?,
+        used: disk_usage(folder, MEASURING).ok()?,
         capacity: size.map_or(disk.f_blocks.saturating_mul(disk.f_frsize), Bytes::get),
         inodes: disk.f_files,
         inodes_used: disk.f_files.saturating_sub(disk.f_ffree),

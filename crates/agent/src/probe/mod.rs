@@ -58,20 +58,19 @@ pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> Chec
 
 async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFailure> {
     let limit = health.timeout.duration();
-    let incarnation = &replica.order.incarnation;
     let too_late = |_| CheckFailure::Timeout(health.timeout);
     match &health.probe {
         Probe::Http { path, port, http } => {
-            let target = Target::new(incarnation, port).await?;
+            let target = Target::new(&replica.order, port).await?;
             timeout(limit, http::ask(&target, path, http, &replica.authorities)).await.map_err(too_late)?
         }
         Probe::Grpc { port, service, host, tls } => {
-            let target = Target::new(incarnation, port).await?;
+            let target = Target::new(&replica.order, port).await?;
             let asked = grpc::GrpcRequest { service, host: host.as_deref(), tls: *tls };
             timeout(limit, grpc::ask(&target, &asked, &replica.authorities)).await.map_err(too_late)?
         }
         Probe::Tcp { port } => {
-            let target = Target::new(incarnation, port).await?;
+            let target = Target::new(&replica.order, port).await?;
             let connection = timeout(limit, target.connect()).await.map_err(too_late)??;
             match &replica.order.sandbox {
                 Some(sandbox) if sandbox.forwards_ports => target.check_forwarded(&connection, limit).await,

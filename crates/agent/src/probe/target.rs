@@ -6,7 +6,7 @@ use icefield_spec::Name;
 use tokio::net::{TcpStream, lookup_host};
 
 use super::CheckFailure;
-use crate::core::Incarnation;
+use crate::shim::RunOrder;
 
 /// A port of a replica, as a check reaches it.
 #[derive(Debug, Clone)]
@@ -17,14 +17,15 @@ pub(crate) struct Target {
 
 impl Target {
     /// Looks up a port of a replica: at its node's address, or on this machine if that is an unknown host name.
-    pub(super) async fn new(incarnation: &Incarnation, port: &Name) -> Result<Self, CheckFailure> {
-        let Incarnation { ports, address, .. } = incarnation;
-        let number = *ports.get(port).ok_or_else(|| CheckFailure::NoPort(port.clone()))?;
-        Ok(Self::at(address, number).await)
+    ///
+    /// The agent's connections pass the firewall of the mesh, so this accepts only the replica's own TCP ports.
+    pub(crate) async fn new(replica: &RunOrder, port: &Name) -> Result<Self, CheckFailure> {
+        let found = replica.tcp_ports().find(|(name, _)| *name == port);
+        let (_, number) = found.ok_or_else(|| CheckFailure::NoPort(port.clone()))?;
+        Ok(Self::at(&replica.incarnation.address, number).await)
     }
 
-    /// Looks up a port at the address of this node.
-    pub(crate) async fn at(address: &str, number: u16) -> Self {
+    async fn at(address: &str, number: u16) -> Self {
         if let Ok(address) = address.parse() {
             return SocketAddr::new(address, number).into();
         }

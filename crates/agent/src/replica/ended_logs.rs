@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_api::Heartbeat;
+use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, Millis, Timestamp};
 
@@ -106,13 +107,13 @@ impl EndedLogs {
         let mut left = self.limits.bytes.get();
         logs.retain(|log| {
             let is_kept = now - log.ended <= self.limits.keep_for && shorten(&log.folder, &mut left).unwrap_or(false);
-            if !is_kept && let Err(error) = fs::remove_dir_all(&log.folder) {
+            if !is_kept && let Err(error) = remove_tree(&log.folder) {
                 tracing::warn!(%error, "the old log {} stays", log.folder.display());
             }
             is_kept
         });
         for log in logs.drain(logs.len().min(Self::MOST)..) {
-            let _ = fs::remove_dir_all(&log.folder);
+            let _ = remove_tree(&log.folder);
         }
         self.next = (!logs.is_empty()).then_some(at + Self::CHECK);
         let mut seen = BTreeSet::new();

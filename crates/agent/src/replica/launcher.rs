@@ -1,12 +1,13 @@
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
-use std::io;
+use std::fs::DirBuilder;
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_api::TraceParent;
 use icefield_cgroup::Groups;
+use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
@@ -82,7 +83,7 @@ impl Launcher {
         }
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
         let account = self.accounts.of(&id.service, unit, &home.work(), &home.names())?;
-        let account = driver.account(&self.drivers.host, unit, account);
+        let account = driver.account(&self.drivers.host, account);
         let (access, folders) = self.open_folders(id, unit, &paths.volumes, account.as_ref())?;
         let launch = Launch {
             cluster: &plan.cluster,
@@ -100,7 +101,7 @@ impl Launcher {
         };
         let DriverOrder { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
         let surroundings = self.surroundings(&launch, &mut program)?;
-        if let Some((port, kind)) = first_port_in_use(&incarnation.address, &incarnation.ports, &unit.ports) {
+        if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
             let error = NotStarted::for_now(port_theft::reclaim(&self.home, id, port, kind));
             return Err(NotStarted { used_port: Some(port), ..error });
         }
@@ -142,6 +143,7 @@ impl Launcher {
             fence: unit.is_singleton().then_some(parameters.deadline),
             account,
             surroundings,
+            udp_ports: unit.udp_ports().cloned().collect(),
             incarnation,
         };
         self.write(&order, unit, (files, secret_values.as_ref()), access)?;
@@ -178,8 +180,17 @@ impl Launcher {
                 program.environment.insert(variable, value);
             }
         }
-        Surroundings::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
-            .map_err(NotStarted::for_good)
+        let mut surroundings =
+            Surroundings::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
+                .map_err(NotStarted::for_good)?;
+        if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
+            // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
+            for directory in [self.home.containers(), self.home.machines(), self.home.packages().folder().to_owned()] {
+                access::open_to_services(&directory).map_err(NotStarted::for_now)?;
+                surroundings.hidden.push(directory);
+            }
+        }
+        Ok(surroundings)
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
@@ -265,12 +276,7 @@ impl Launcher {
     /// Writes the files of a replica that does not run, and deletes all others that it had.
     fn replace_files(&self, id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<(), FileError> {
         for folder in [self.home.replica(id).files(), self.home.private_of(id)] {
-            match fs::remove_dir_all(&folder) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    return Err(FileError::Clear { folder, source });
-                }
-                _ => {}
-            }
+            remove_tree(&folder).map_err(|source| FileError::Clear { folder, source })?;
         }
         files.iter().try_for_each(|file| file.write(access))
     }
@@ -292,12 +298,21 @@ impl Launcher {
             folders.push(home.root());
         }
         for folder in folders {
-            if let Err(error) = fs::remove_dir_all(folder)
-                && error.kind() != io::ErrorKind::NotFound
-            {
+            if let Err(error) = remove_tree(folder) {
                 tracing::warn!(replica = %id, %error, "its folder {} stays", folder.display());
             }
         }
+    }
+}
+
+/// Returns the address at which a replica's ports must be free. The firewall of the mesh closes them on all of the machine's.
+fn claimed_address<'a>(plan: &'a NodePlan, id: &ReplicaId) -> &'a str {
+    let is_member = plan.mesh.as_ref().is_some_and(|mesh| mesh.members.contains_key(&id.service));
+    match plan.address.parse::<IpAddr>() {
+        Ok(address) if !is_member || address.is_loopback() => &plan.address,
+        Ok(IpAddr::V6(_)) => "::",
+        _ if is_member => "0.0.0.0",
+        _ => &plan.address,
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) use adopt::{Adopted, adopt};
 pub use kill::kill_all;
 pub(crate) use launcher::{Launcher, RunParameters};
 pub(crate) use port_theft::free_address;
-pub(crate) use ports::{used_addresses, used_ports_from};
+pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
 pub(crate) use run::{NumberedRunEvent, Run, RunEvent};
 pub(crate) use supervisor::{await_end, await_ready, launch};
 pub(crate) use watch::{RunWatch, pidfd};

@@ -1,7 +1,6 @@
 //! Keeps the output of finished job attempts, so that it can still be read.
 
-use std::fs;
-
+use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
 
 use crate::data::Home;
@@ -21,15 +20,15 @@ pub(super) fn keep_output(home: &Home, id: &ReplicaId) {
 }
 
 fn delete(folder: &std::path::Path, id: &ReplicaId) {
-    if let Err(error) = fs::remove_dir_all(folder)
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
+    if let Err(error) = remove_tree(folder) {
         tracing::warn!(replica = %id, %error, "its folder {} stays", folder.display());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -32,12 +32,16 @@ pub(crate) fn used_ports_from(first: u16) -> BTreeSet<u16> {
 
 /// Returns the TCP and UDP addresses that some program of this machine receives on.
 pub(crate) fn used_addresses() -> impl Iterator<Item = SocketAddr> {
-    let tcp = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
-    let listening = tcp.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address);
     let udp = [procfs::net::udp(), procfs::net::udp6()].into_iter().flatten().flatten();
     // One that is connected only receives answers.
     let receiving = udp.filter(|socket| socket.remote_address.port() == 0).map(|socket| socket.local_address);
-    listening.chain(receiving)
+    listening_addresses().chain(receiving)
+}
+
+/// Returns the TCP addresses that some program of this machine listens on.
+pub(crate) fn listening_addresses() -> impl Iterator<Item = SocketAddr> {
+    let tcp = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    tcp.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address)
 }
 
 /// A process that receives on a port of this machine.

@@ -3,6 +3,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::remove_tree;
 use icefield_spec::Revision;
 use rustix::fs::statfs;
 use rustix::process::geteuid;
@@ -80,9 +81,9 @@ pub(crate) enum PrivateFolderError {
 pub(crate) fn clear(home: &Home) {
     let path = home.private();
     let cleared = match linked(&path) {
-        Ok(Some(target)) => delete(&target).and_then(|()| fs::remove_file(&path)),
+        Ok(Some(target)) => remove_tree(&target).and_then(|()| fs::remove_file(&path)),
         Ok(None) if is_mount_point(&path) => delete_within(&path),
-        Ok(None) => delete(&path),
+        Ok(None) => remove_tree(&path),
         Err(error) => Err(error),
     };
     if let Err(error) = cleared {
@@ -100,15 +101,8 @@ fn linked(path: &Path) -> io::Result<Option<PathBuf>> {
     }
 }
 
-fn delete(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
 fn delete_within(folder: &Path) -> io::Result<()> {
-    fs::read_dir(folder)?.try_for_each(|entry| delete(&entry?.path()))
+    fs::read_dir(folder)?.try_for_each(|entry| remove_tree(&entry?.path()))
 }
 
 fn is_mount_point(folder: &Path) -> bool {

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use futures_util::StreamExt as _;
+use icefield_spec::Name;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio_util::io::ReaderStream;
@@ -15,6 +16,7 @@ use tokio_util::io::ReaderStream;
 use super::replica::{RunningReplica, SessionError};
 use crate::probe::Target;
 use crate::process::Process;
+use crate::shim::RunOrder;
 
 /// The time that a replica has to accept a connection.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -23,26 +25,25 @@ const CONNECT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct ForwardedPort {
     process: Process,
-    /// The address of this node, which is that of its replicas.
-    address: String,
-    number: u16,
+    order: Box<RunOrder>,
+    name: Name,
 }
 
 impl ForwardedPort {
     /// Finds a port by its name or number. All replicas of a node share its address, so a port that the replica has not declared may
     /// be that of any other program.
     pub(super) fn find(replica: RunningReplica, wanted: &str) -> Result<Self, SessionError> {
-        let incarnation = replica.order.incarnation;
-        let mut ports = incarnation.ports.iter();
-        let found = ports.find(|(name, number)| name.as_str() == wanted || number.to_string() == wanted);
-        let Some((_, number)) = found else {
-            let known: Vec<String> =
-                incarnation.ports.iter().map(|(name, number)| format!("{name} ({number})")).collect();
-            let replica = replica.order.replica;
-            let port = wanted.to_owned();
-            return Err(SessionError::NoPort { replica, port, known: known.join(", ") });
+        let RunningReplica { order, process, .. } = replica;
+        let found = order.tcp_ports().find(|(name, number)| name.as_str() == wanted || number.to_string() == wanted);
+        let Some(name) = found.map(|(name, _)| name.clone()) else {
+            let known: Vec<String> = order.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
+            return Err(SessionError::NoPort {
+                replica: order.replica,
+                port: wanted.to_owned(),
+                known: known.join(", "),
+            });
         };
-        Ok(Self { process: replica.process, number: *number, address: incarnation.address })
+        Ok(Self { process, order: Box::new(order), name })
     }
 }
 
@@ -57,7 +58,7 @@ async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response
     if port.process.pid().is_some() && !port.process.is_alive() {
         return (StatusCode::GONE, "the replica has ended").into_response();
     }
-    let connected = async { Target::at(&port.address, port.number).await.connect().await };
+    let connected = async { Target::new(&port.order, &port.name).await?.connect().await };
     match tokio::time::timeout(CONNECT, connected).await {
         Ok(Ok(connection)) => {
             let (reader, writer) = connection.into_split();

@@ -21,7 +21,7 @@ pub(super) enum SessionError {
     #[error("there is no command")]
     NoCommand,
     #[error(
-        "{replica} has declared no port {port}{}",
+        "{replica} has declared no TCP port {port}{}",
         if known.is_empty() { String::new() } else { format!("; it has {known}") }
     )]
     NoPort { replica: ReplicaId, port: String, known: String },

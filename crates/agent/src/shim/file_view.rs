@@ -9,9 +9,12 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::{Handle, remove_tree};
 use procfs::process::{MountInfo, Process};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind, mount_bind_recursive, mount_change, mount_remount};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change, mount_remount,
+};
 
 use super::RunOrder;
 use super::exec_error::ExecError;
@@ -27,16 +30,20 @@ const KERNELS: [&str; 3] = ["/dev", "/proc", "/sys"];
 pub(super) fn change_file_view(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
     let names = order.account.as_ref().filter(|account| !account.is_root()).and_then(|account| account.names.as_ref());
     let surroundings = &order.surroundings;
-    if !surroundings.private_tmp && !surroundings.read_only_root {
-        if let Some(names) = names {
-            // A container may forbid mounts. Then only programs that look up their user are affected.
-            let _ = unshare_mounts().and_then(|()| show_names(names));
-        }
+    let is_declared = surroundings.private_tmp || surroundings.read_only_root;
+    if !is_declared && names.is_none() && surroundings.hidden.is_empty() {
         return Ok(());
     }
     let failed = |what| move |source| ExecError::FileView { what, source };
     let folder = std::env::current_dir();
-    unshare_mounts().map_err(failed("own mounts"))?;
+    match unshare_mounts() {
+        // The agent may run in a container that forbids mounts.
+        Err(error) if !is_declared && error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        unshared => unshared.map_err(failed("own mounts"))?,
+    }
+    for directory in &surroundings.hidden {
+        hide(directory, &order.program.folder).map_err(failed("a view without other tenants' files"))?;
+    }
     if surroundings.private_tmp {
         cover_temporary(order, home).map_err(failed("a private /tmp"))?;
     }
@@ -80,8 +87,7 @@ fn show_names(folder: &Path) -> io::Result<()> {
 /// contains it stays visible.
 fn cover_temporary(order: &RunOrder, home: &ReplicaHome) -> io::Result<()> {
     let program = &order.program;
-    let path = program.environment.get("PATH").map_or("", String::as_str);
-    let needed = [home.root(), &program.program, &program.folder].into_iter().chain(path.split(':').map(Path::new));
+    let needed = [home.root(), &program.program, &program.folder].into_iter();
     let needed: Vec<PathBuf> = needed.filter_map(|path| path.canonicalize().ok()).collect();
     for folder in TEMPORARY.map(Path::new) {
         // One may be missing, or a link to the other.
@@ -91,20 +97,36 @@ fn cover_temporary(order: &RunOrder, home: &ReplicaHome) -> io::Result<()> {
         let own = own_temporary(home, folder);
         for path in &needed {
             let Some(entry) = path.strip_prefix(folder).ok().and_then(|within| within.iter().next()) else { continue };
-            keep_visible(&folder.join(entry), &own.join(entry))?;
+            keep_visible(&Handle::open(&folder.join(entry))?, &own.join(entry))?;
         }
         mount_bind_recursive(&own, folder)?;
     }
     Ok(())
 }
 
-/// Shows `path` at `mount_point`, which is created if necessary.
-fn keep_visible(path: &Path, mount_point: &Path) -> io::Result<()> {
-    let created = if path.is_dir() { fs::create_dir(mount_point) } else { fs::File::create_new(mount_point).map(drop) };
+/// Covers `directory` with an empty one. `own` stays visible if it is an entry of it.
+fn hide(directory: &Path, own: &Path) -> io::Result<()> {
+    let kept = (own.parent() == Some(directory)).then(|| Handle::open(own)).transpose()?;
+    mount("tmpfs", directory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=711,size=4k")?;
+    kept.map_or(Ok(()), |kept| keep_visible(&kept, own))
+}
+
+/// Mounts `source` at `mount_point`, which is created if necessary. A tenant may control the last component of either.
+fn keep_visible(source: &Handle, mount_point: &Path) -> io::Result<()> {
+    let created = if source.metadata().is_dir() {
+        fs::create_dir(mount_point)
+    } else {
+        fs::File::create_new(mount_point).map(drop)
+    };
     match created {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => Ok(mount_bind_recursive(path, mount_point)?),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
     }
+    let target = Handle::open(mount_point)?;
+    if source.metadata().is_symlink() || target.metadata().is_symlink() {
+        return Err(io::Error::other(format!("{} is a symlink", mount_point.display())));
+    }
+    Ok(mount_bind_recursive(source.proc_path(), target.proc_path())?)
 }
 
 /// Returns the folder that a replica sees as `folder`, which is one of [`TEMPORARY`].
@@ -118,10 +140,7 @@ fn own_temporary(home: &ReplicaHome, folder: &Path) -> PathBuf {
 /// Something cannot be deleted or created.
 pub(crate) fn renew_private_tmp(home: &ReplicaHome, is_wanted: bool) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-    match fs::remove_dir_all(home.tmp()) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_tree(&home.tmp())?;
     if !is_wanted {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::ReplicaId;
-use icefield_spec::{Bytes, Millis, Stop, Timestamp};
+use icefield_spec::{Bytes, Millis, Name, Stop, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::background::foreground_option;
@@ -31,6 +31,9 @@ pub(crate) struct RunOrder {
     pub(crate) run: u64,
     pub(crate) replica: ReplicaId,
     pub(crate) incarnation: Incarnation,
+    /// The ports that it has declared for UDP only. Their numbers may be another program's for TCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) udp_ports: Vec<Name>,
     /// The number of restarts before this run.
     pub(crate) restarts: u32,
     /// The number of failures in a row before this run.
@@ -87,6 +90,15 @@ const fn is_zero(number: &u32) -> bool {
 }
 
 impl RunOrder {
+    /// Returns the TCP ports that are reserved for the replica.
+    pub(crate) fn tcp_ports(&self) -> impl Iterator<Item = (&Name, u16)> {
+        self.incarnation
+            .ports
+            .iter()
+            .filter(|(name, _)| !self.udp_ports.contains(name))
+            .map(|(name, number)| (name, *number))
+    }
+
     /// Returns the access to the replica's files. It matches the owner of the replica's folders.
     pub(crate) fn access(&self) -> Access {
         let owner = self.account.as_ref().filter(|_| !self.folders.is_empty());

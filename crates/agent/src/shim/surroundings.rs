@@ -28,6 +28,8 @@ pub(crate) struct Surroundings {
     pub(crate) private_tmp: bool,
     /// The folders of its volumes, which it can write to in any case.
     pub(super) volumes: Vec<PathBuf>,
+    /// The agent's directories with files of other tenants. They look empty, except for the package that the program starts in.
+    pub(crate) hidden: Vec<PathBuf>,
 }
 
 impl Surroundings {
@@ -54,6 +56,7 @@ impl Surroundings {
             read_only_root: by_root && declared.read_only_root,
             private_tmp: by_root && declared.private_tmp,
             volumes: if changes_files { volumes.values().cloned().collect() } else { Vec::new() },
+            hidden: Vec::new(),
         })
     }
 

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use icefield_emit::{cpu_weight, is_plain_path, kill_mode, stop_timeout, unit_argument, unit_assignment};
+use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Millis, Stop};
 
 /// The content of a drop-in.
@@ -108,6 +109,14 @@ impl DropIn<'_> {
         let _ = writeln!(out, "TimeoutStopSec={}", stop_timeout(self.stop_grace));
         out
     }
+}
+
+/// Returns the text of the service of a `nix(…)` replica, which its drop-in completes. Nothing of it may come from the closure: a
+/// tenant builds that, and systemd runs a unit's commands as root.
+pub(super) fn service(mark: &str, ReplicaId { service, index }: &ReplicaId) -> String {
+    format!(
+        "{mark}\n\n[Unit]\nDescription=Replica {index} of {service}\nAfter=network-online.target\n\n[Service]\nType=exec\n"
+    )
 }
 
 /// Returns the text of the slice that holds all units of a tree.

@@ -118,20 +118,11 @@ impl Systemd {
             order.bound.retain(|path| path.symlink_metadata().is_err());
             return Ok(order);
         }
-        let file = format!(
-            "{}/lib/systemd/system/icefield-{}@.service",
-            self.nix.physical(closure.as_str()),
-            id.service.name()
-        );
-        if !Path::new(&file).exists() {
-            let message = format!("its closure has no unit {file}; `icefield apply FILE` builds it anew");
-            return Err(NotStarted::for_good(message));
-        }
         // systemd only accepts users that the machine lists, so the program is started through the shim, which becomes its user.
         // The shim also gives it its surroundings.
         let needs_shim = account.is_some() || !unit.process.is_default();
         let through = needs_shim.then(|| program.through_shim(&self.shim, home.root()));
-        Ok(of_program(&input, &file, through.as_ref().unwrap_or(program)))
+        Ok(of_program(&input, through.as_ref().unwrap_or(program)))
     }
 
     fn manifest(&self, closure: &StorePath) -> Result<Manifest, NotStarted> {

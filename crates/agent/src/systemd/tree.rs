@@ -68,8 +68,8 @@ impl TreeInput<'_> {
     }
 }
 
-/// Returns the units of a `nix(…)` replica: the closure's unit, which is at `file`, and a target. The unit executes `program`.
-pub(super) fn of_program(input: &TreeInput<'_>, file: &str, program: &ProgramOrder) -> UnitOrder {
+/// Returns the units of a `nix(…)` replica: a service that executes `program`, and a target.
+pub(super) fn of_program(input: &TreeInput<'_>, program: &ProgramOrder) -> UnitOrder {
     let mark = input.mark();
     let target = format!("{}.target", stem(input.node, input.id, input.revision));
     let service = instance(input.node, input.id, input.revision);
@@ -85,7 +85,7 @@ pub(super) fn of_program(input: &TreeInput<'_>, file: &str, program: &ProgramOrd
     let drop_in = DropIn { variables: &program.environment, user, ..input.drop_in(&mark, &target, part) };
     let wants = BTreeSet::from([service.clone()]);
     let files = [
-        (service.clone(), UnitFile::Link(file.to_owned())),
+        (service.clone(), UnitFile::Text(drop_in::service(&mark, input.id))),
         (format!("{service}.d/{DROP_IN}"), UnitFile::Text(drop_in.text())),
         (target.clone(), UnitFile::Text(drop_in::target(&mark, &input.description(), &wants))),
     ];

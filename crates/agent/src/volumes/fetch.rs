@@ -1,6 +1,6 @@
 //! Copies volumes from the node that they move away from.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use futures_util::TryStreamExt as _;
 use icefield_api::{CopyFailure, CopyProgress, CopyState, VolumeMetadata, VolumeOwner};
 use icefield_archive::ExactUnpackError;
 use icefield_client::{Http, HttpOptions, send_untrusted};
+use icefield_fs::untrusted::remove_tree;
 use icefield_pki::ExpectedPeer;
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
 use icefield_spec::Bytes;
@@ -195,10 +196,7 @@ fn unpack(
         let reason = if is_full { CopyFailure::DiskFull } else { CopyFailure::Unwritable };
         FailedAttempt::Failed(reason, error.to_string())
     };
-    match fs::remove_dir_all(staged) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
+    remove_tree(staged).map_err(failed)?;
     DirBuilder::new().recursive(true).mode(0o700).create(staged).map_err(failed)?;
     let archive = WhileSpace::new(archive, staged);
     let names = [VolumeHome::DATA.to_owned()];

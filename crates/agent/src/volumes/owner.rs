@@ -1,21 +1,15 @@
 //! Changes the owner of folders that outlive a replica's run to the user that the replica runs as now.
 
-use std::ffi::CString;
+use std::fs::Metadata;
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, chownat, fchown, fstat, openat};
-
+use icefield_fs::untrusted::Handle;
 use icefield_spec::VolumeSource;
 
-use crate::accounts::{Account, is_own};
-use crate::driver::sandbox::Podman;
+use crate::accounts::{Account, ContainerIds, is_own};
 use crate::shim::RunOrder;
-
-/// The maximum depth of nested folders: each one stays open while its contents change owner.
-const DEEPEST: usize = 500;
 
 /// Makes a run's folders belong to its user. That can take long for a volume with many files.
 ///
@@ -64,8 +58,8 @@ pub(crate) async fn change_owner_of_folders(order: &RunOrder) -> Result<(), Owne
 /// root adds are handed over once the service has its own user again. A folder that a root program gave to another user stays with
 /// that user.
 fn return_to_root(folder: &Path) -> Result<(), OwnerError> {
-    let owner = std::fs::symlink_metadata(folder).map(|data| data.uid());
-    let returned = owner.and_then(|owner| if is_own(owner) { lchown(folder, Some(0), Some(0)) } else { Ok(()) });
+    let returned =
+        Handle::open(folder).and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
     returned.map_err(|source| OwnerError::ToRoot { path: folder.to_owned(), source })
 }
 
@@ -78,63 +72,32 @@ fn return_to_root(folder: &Path) -> Result<(), OwnerError> {
 /// # Errors
 /// The owner of a path cannot be changed.
 fn change_owner(folder: &Path, account: &Account) -> Result<(), OwnerError> {
-    let fail = |source: rustix::io::Errno| OwnerError::ToService { path: folder.to_owned(), source: source.into() };
-    let top = openat(CWD, folder, FOLDER, Mode::empty()).map_err(fail)?;
-    let before = fstat(&top).map_err(fail)?;
-    let user = Uid::from_raw(account.uid);
-    let group = Gid::from_raw(account.gid);
+    let failed = |source| OwnerError::ToService { path: folder.to_owned(), source };
+    let root = Handle::open(folder).map_err(failed)?;
+    let before = root.metadata();
     // The users of a container own its files as its programs have decided.
-    let is_of_container = account.uid == Podman::FIRST_USER && before.st_uid.wrapping_sub(account.uid) < Podman::USERS;
-    if is_of_container || (before.st_uid == account.uid && before.st_gid == account.gid) {
+    let new_owner = |file: &Metadata| match ContainerIds::containing(account.uid) {
+        Some(ids) => (ids.shift(file.uid()), ids.shift(file.gid())),
+        None => (account.uid, account.gid),
+    };
+    let change = |file: &Handle| {
+        let (uid, gid) = new_owner(file.metadata());
+        file.set_owner(uid, gid).map_err(failed)
+    };
+    if new_owner(before) == (before.uid(), before.gid()) {
         return Ok(());
     }
     tracing::info!("{} is handed over to user {}", folder.display(), account.uid);
-    let mut open = vec![Level { dir: Dir::new(top).map_err(fail)?, path: folder.to_owned() }];
-    while let Some(level) = open.last_mut() {
-        let path = level.path.clone();
-        let fail = |source: rustix::io::Errno| OwnerError::ToService { path: path.clone(), source: source.into() };
-        let Some(entry) = level.dir.read() else {
-            fchown(level.dir.fd().map_err(fail)?, Some(user), Some(group)).map_err(fail)?;
-            open.pop();
-            continue;
-        };
-        let name: CString = entry.map_err(fail)?.file_name().to_owned();
-        if matches!(name.as_bytes(), b"." | b"..") {
-            continue;
+    let mut walk = root.walk().map_err(failed)?;
+    while let Some(entry) = walk.next() {
+        let (_, file) = entry.map_err(failed)?;
+        if file.metadata().dev() == before.dev() && belongs_to_tree(file.metadata(), before.uid()) {
+            change(&file)?;
+        } else if file.metadata().is_dir() {
+            walk.skip_directory();
         }
-        let path = path.join(name.to_string_lossy().as_ref());
-        let fail = |source: rustix::io::Errno| OwnerError::ToService { path: path.clone(), source: source.into() };
-        let file = openat(
-            level.dir.fd().map_err(fail)?,
-            &name,
-            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        );
-        let file: OwnedFd = file.map_err(fail)?;
-        let found = fstat(&file).map_err(fail)?;
-        if found.st_dev != before.st_dev || !is_of_folder(&found, before.st_uid) {
-            continue;
-        }
-        if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
-            chownat(&file, "", Some(user), Some(group), AtFlags::EMPTY_PATH).map_err(fail)?;
-            continue;
-        }
-        if open.len() >= DEEPEST {
-            let source = io::Error::other(format!("more than {DEEPEST} folders lie within each other"));
-            return Err(OwnerError::ToService { path, source });
-        }
-        let dir = openat(&file, ".", FOLDER, Mode::empty()).and_then(Dir::new).map_err(fail)?;
-        open.push(Level { dir, path });
     }
-    Ok(())
-}
-
-const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-
-/// A folder whose contents are changing owner.
-struct Level {
-    dir: Dir,
-    path: PathBuf,
+    change(&root)
 }
 
 /// An error of changing the owner of a folder.
@@ -157,12 +120,14 @@ impl OwnerError {
 
 /// True if a file changes owner together with the folder of `owner` that contains it. Root may have owned all files in its folders,
 /// so these change owner as a whole. Devices never do: they would give access to the hardware behind them.
-fn is_of_folder(found: &Stat, owner: u32) -> bool {
-    match FileType::from_raw_mode(found.st_mode) {
-        FileType::Directory => true,
-        FileType::CharacterDevice | FileType::BlockDevice => false,
-        _ => owner == 0 || found.st_uid == owner || found.st_nlink == 1,
+fn belongs_to_tree(file: &Metadata, owner: u32) -> bool {
+    let kind = file.file_type();
+    if kind.is_char_device() || kind.is_block_device() {
+        return false;
     }
+    let is_of_same_container =
+        ContainerIds::containing(owner).is_some_and(|ids| ContainerIds::containing(file.uid()) == Some(ids));
+    kind.is_dir() || owner == 0 || file.uid() == owner || is_of_same_container || file.nlink() == 1
 }
 
 #[cfg(test)]
@@ -242,10 +207,10 @@ mod system {
         let error = change_owner(&root.path().join("none"), &account(1)).unwrap_err().to_string();
         assert!(error.contains("/none cannot be handed over to the service's user: No such file"), "{error}");
         let mut deep = root.path().join("volume");
-        (0..DEEPEST).for_each(|_| deep.push("d"));
+        (0..icefield_fs::untrusted::MAX_DEPTH).for_each(|_| deep.push("d"));
         fs::create_dir_all(&deep).unwrap();
         let error = change_owner(&root.path().join("volume"), &account(1)).unwrap_err().to_string();
-        assert!(error.ends_with("more than 500 folders lie within each other"), "{error}");
+        assert!(error.ends_with("nested more than 500 levels deep"), "{error}");
         assert_eq!(owner(&root.path().join("volume")), 0);
     }
 }

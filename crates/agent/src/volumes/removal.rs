@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use icefield_fs::untrusted::remove_tree;
 use icefield_plan::VolumeId;
 
 use super::mounts::has_mounts;
@@ -65,11 +66,8 @@ pub(crate) fn delete_removed(home: &Home) {
     }
     let delete = move || {
         for folder in removed {
-            match fs::remove_dir_all(&folder) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(folder = %folder.display(), %error, "removed volumes cannot be deleted");
-                }
-                _ => {}
+            if let Err(error) = remove_tree(&folder) {
+                tracing::warn!(directory = %folder.display(), %error, "cannot delete a removed volume");
             }
         }
     };

@@ -10,7 +10,8 @@ use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use icefield_api::{ErrorCode, VolumeSize};
-use icefield_archive::{pack_exactly, size_of};
+use icefield_archive::pack_exactly;
+use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{Epoch, VolumeId};
 use icefield_spec::{Bytes, Name};
 use rustix::fs::statvfs;
@@ -47,7 +48,7 @@ async fn measure(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> 
     let measure = move || {
         let home = holds.store().home();
         let disk = statvfs(home.volumes()).or_else(|_| statvfs(home.root()))?;
-        let size = size_of(&home.volume(id).data(), MEASURING)?;
+        let size = disk_usage(&home.volume(id).data(), MEASURING)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         Ok::<_, io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(free) })
     };
@@ -85,7 +86,7 @@ async fn send(
     }
     let to = sent.send.to.clone();
     let data = volume.data();
-    let prepared = spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| size_of(&data, MEASURING)));
+    let prepared = spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| disk_usage(&data, MEASURING)));
     match prepared.await.map_err(io::Error::other).flatten() {
         Ok(size) => {
             tracing::info!(volume = %id, %to, size, "copying a volume to another node");

@@ -4,7 +4,7 @@ use std::ffi::CString;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{XattrFlags, lgetxattr, llistxattr, lsetxattr};
+use rustix::fs::{XattrFlags, getxattr, listxattr, lsetxattr};
 use rustix::io::Errno;
 
 /// The beginning of the key of a record with an attribute. GNU tar, libarchive and others know it.
@@ -12,14 +12,14 @@ pub(super) const KEY: &str = "SCHILY.xattr.";
 
 /// Returns the attributes of a file that are copied. Others could grant rights to whoever can run the file.
 pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let names = match sized(|buffer| llistxattr(path, buffer)) {
+    let names = match sized(|buffer| listxattr(path, buffer)) {
         Err(Errno::NOTSUP) => return Ok(Vec::new()),
         names => names?,
     };
     let names = names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok());
     let mut attributes = Vec::new();
     for name in names.filter(|name| is_copied(name)) {
-        match sized(|buffer| lgetxattr(path, name, buffer)) {
+        match sized(|buffer| getxattr(path, name, buffer)) {
             // It was removed since it was listed.
             Err(Errno::NODATA) => {}
             value => attributes.push((format!("{KEY}{name}"), value?)),

@@ -10,5 +10,5 @@ pub(crate) mod records;
 mod tests;
 mod unpack;
 
-pub use pack::{pack_exactly, size_of};
+pub use pack::pack_exactly;
 pub use unpack::{ExactUnpackError, UnpackedExactly, unpack_exactly};

@@ -81,7 +81,7 @@ fn a_copy_equals_the_original_in_everything() {
     let value = lgetxattr(from.join("data/sparse"), "user.note", &mut before[..]).ok();
     assert_eq!(lgetxattr(to.join("data/sparse"), "user.note", &mut after[..]).ok(), value);
     assert_eq!(before, after);
-    assert!(size_of(&from.join("data"), Duration::MAX).unwrap() < 1 << 20);
+    assert!(icefield_fs::untrusted::disk_usage(&from.join("data"), Duration::MAX).unwrap() < 1 << 20);
 }
 
 #[test]

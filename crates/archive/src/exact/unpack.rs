@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, lchown};
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
+use icefield_fs::untrusted::Handle;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, UTIME_OMIT, mknodat, utimensat};
 use rustix::process::geteuid;
 use tar::{Archive, Entry, EntryType};
@@ -134,6 +135,7 @@ impl Unpacker<'_> {
         if self.names.is_some_and(|names| !is_in_folder || !names.iter().any(is)) {
             return Err(unexpected());
         }
+        self.check_parents(&path).map_err(|source| ExactUnpackError::Write { path: shown.clone(), source })?;
         let target = self.to.join(&path);
         let done = match entry.header().entry_type() {
             EntryType::Directory => self.make_folder(entry, records, &target),
@@ -164,7 +166,6 @@ impl Unpacker<'_> {
     }
 
     fn make_folder(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
-        self.check_parent(target)?;
         match DirBuilder::new().mode(0o700).create(target) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && target.symlink_metadata()?.is_dir() => {}
             created => created?,
@@ -182,7 +183,6 @@ impl Unpacker<'_> {
     }
 
     fn make_pipe(&self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
-        self.check_parent(target)?;
         mknodat(CWD, target, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
         set_owner(entry, target)?;
         fs::set_permissions(target, Permissions::from_mode(entry.header().mode()? & 0o777))?;
@@ -190,13 +190,19 @@ impl Unpacker<'_> {
         Ok(0)
     }
 
-    /// Refuses a path through a link that leads elsewhere.
-    fn check_parent(&self, target: &Path) -> io::Result<()> {
-        let parent = target.parent().unwrap_or(self.to).canonicalize()?;
-        match parent.starts_with(self.to.canonicalize()?) {
-            true => Ok(()),
-            false => Err(io::Error::other("the path leads out of the copy")),
+    /// Rejects a path through a symlink. Nobody else can write to the copy, so the result stays true.
+    fn check_parents(&self, path: &Path) -> io::Result<()> {
+        let mut parent = Handle::open(self.to)?;
+        for name in path.parent().into_iter().flatten() {
+            parent = match parent.child(name) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                child => child?,
+            };
+            if !parent.metadata().is_dir() {
+                return Err(io::Error::other("the path leads through a symlink or a file"));
+            }
         }
+        Ok(())
     }
 
     fn finish_folders(self) -> Result<(), ExactUnpackError> {

@@ -1,7 +1,8 @@
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+
+use icefield_fs::untrusted::remove_tree;
 
 use super::unpack::unpack;
 
@@ -106,22 +107,8 @@ impl UnpackedPackages {
 
 /// Deletes a folder whose folders are read-only. It may be gone, or somebody else may be deleting it.
 fn delete(folder: &Path) -> io::Result<()> {
-    match delete_tree(folder) {
+    match remove_tree(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         deleted => deleted,
     }
-}
-
-fn delete_tree(folder: &Path) -> io::Result<()> {
-    let mut waiting = vec![folder.to_owned()];
-    while let Some(folder) = waiting.pop() {
-        fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
-        for entry in fs::read_dir(&folder)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                waiting.push(entry.path());
-            }
-        }
-    }
-    fs::remove_dir_all(folder)
 }

@@ -176,6 +176,7 @@ impl NodeObservation {
                     && a.pid == b.pid
                     && a.restarts == b.restarts
                     && a.crash_loop == b.crash_loop
+                    && a.oversized_volume == b.oversized_volume
                     && a.message == b.message
             })
     }

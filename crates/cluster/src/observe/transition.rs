@@ -49,6 +49,7 @@ mod tests {
             message: message.map(Into::into),
             memory_kills: 0,
             crash_loop: false,
+            oversized_volume: None,
             exit: None,
         }
     }

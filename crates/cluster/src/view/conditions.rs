@@ -25,6 +25,7 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
     all.extend(status.services.iter().filter_map(|service| unhealthy(seen, service)));
+    all.extend(oversized_volumes(state, seen));
     all.extend(seen.findings().cloned());
     sorted(all)
 }
@@ -161,6 +162,18 @@ fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {
     let (sink, reason) = node.log_sinks.iter().find_map(|sink| Some((&sink.sink, sink.failure.as_ref()?)))?;
     let message = format!("node {} cannot send to the log sink {sink}: {reason}", node.name);
     Some(Condition::new(ConditionKind::LogSinkFailing, Ticket, format!("node/{}", node.name), message))
+}
+
+fn oversized_volumes(state: &State, seen: &Observations) -> impl Iterator<Item = Condition> {
+    state.placed.placement().iter().filter_map(|(replica, assignment)| {
+        let node = &assignment.node;
+        let key = seen.report(node.as_str(), &replica)?.oversized_volume.as_ref()?;
+        let message = format!(
+            "the volume {key:?} of {replica} exceeds its size, so it cannot run while the disk of {node} is low"
+        );
+        let condition = Condition::new(ConditionKind::VolumeSizeExceeded, Ticket, format!("volume/{replica}"), message);
+        Some(condition.hint("delete data, or raise its size"))
+    })
 }
 
 /// Returns the worst condition of a service's replicas.

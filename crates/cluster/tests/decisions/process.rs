@@ -128,6 +128,7 @@ impl Process {
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
             memory_kills: 0,
             crash_loop: false,
+            oversized_volume: None,
             exit: self.exit,
         }
     }

@@ -109,11 +109,11 @@ impl Project {
 fn wrapper(folder: &Path, settings: &str) -> OsString {
     fs::create_dir_all(folder).unwrap();
     let config = format!("sandbox = false\nbuild-users-group =\n{settings}");
-    let real = program();
-    let script = format!("#!/bin/sh\nNIX_CONFIG='{config}' exec {} \"$@\"\n", real.to_string_lossy());
-    let path = folder.join("nix");
-    write_script(&path, &script);
-    path.into()
+    let nix = PathBuf::from(program());
+    for (name, real) in [("nix-store", nix.with_file_name("nix-store")), ("nix", nix)] {
+        write_script(&folder.join(name), &format!("#!/bin/sh\nNIX_CONFIG='{config}' exec {} \"$@\"\n", real.display()));
+    }
+    folder.join("nix").into()
 }
 
 pub(crate) fn spec(services: &Value, bases: &Value) -> Spec {

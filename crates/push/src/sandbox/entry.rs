@@ -10,7 +10,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
-use icefield_spec::PushPolicy;
+use icefield_spec::{CLOUD_METADATA_NETWORKS, PushPolicy};
 use rustix::mount::{MountFlags, mount, mount_remount};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{
@@ -23,9 +23,6 @@ use super::Network;
 pub(super) const FIRST_USER: u32 = 0x7000_0000;
 /// The number of these users. Images need more than one.
 const USERS: u32 = 65_536;
-
-/// The addresses at which clouds hand out a machine's credentials.
-const METADATA: [&str; 2] = ["169.254.0.0/16", "100.100.100.200"];
 
 /// Returns the arguments of [`enter_sandbox`] that come before the command.
 pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
@@ -62,7 +59,7 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
     // a /dev only if it may keep these flags.
     mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC, None)?;
     mount_remount("/dev", MountFlags::BIND | MountFlags::RDONLY, "")?;
-    for addresses in METADATA.iter().filter(|_| is_outside) {
+    for addresses in CLOUD_METADATA_NETWORKS.iter().filter(|_| is_outside) {
         let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();
         if !added.is_ok_and(|status| status.success()) {
             return Err(io::Error::other("ip (Debian: apt install iproute2) cannot hide the metadata service"));

@@ -12,9 +12,10 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use futures_util::StreamExt;
 use icefield_api::SessionRequest;
+use icefield_cluster::access::check_session;
 use icefield_cluster::state::Refusal;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, Port, ReplicaIndex, ServiceName};
+use icefield_spec::ReplicaIndex;
 use tokio_util::io::ReaderStream;
 
 use super::agents::AgentClient;
@@ -41,6 +42,7 @@ pub(crate) async fn open(
     if let Err(refusal) = state.check_reach(&replica.service, &author) {
         return Err(Refusal::from(refusal).into());
     }
+    check_session(&state, &replica.service, &author.namespaces)?;
     let Some(node) = state.placed.get(&replica).map(|assignment| assignment.node.clone()) else {
         return Err(Failure::not_found(format!("replica {replica} is on no node")));
     };
@@ -51,9 +53,6 @@ pub(crate) async fn open(
     let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
         Failure::invalid(format!("the first line of the body does not describe a session: {error}"))
     })?;
-    if let SessionRequest::Forward { port } = &request {
-        check_protocol(&state, &replica.service, port)?;
-    }
     let mut facts = author.facts(None, "begun".into());
     facts.subject = format!("{replica} on {node}: {request}");
     // Without this entry, there is no session.
@@ -62,18 +61,4 @@ pub(crate) async fn open(
     let path = format!("/v1/replicas/{}/{index}/session", replica.service.file_name());
     let line = futures_util::stream::iter([Ok(line.into())]);
     agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), ANSWER).await
-}
-
-/// Refuses to forward TCP connections to a port that a service has declared for UDP alone. Another service may have that number for
-/// TCP.
-fn check_protocol(state: &icefield_cluster::State, service: &ServiceName, wanted: &str) -> Result<(), Failure> {
-    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
-    let mut ports = declared.into_iter().flat_map(|declared| &declared.unit.ports);
-    let is_wanted = |name: &Name, port: Port| {
-        name.as_str() == wanted || port.number().is_some_and(|number| number.to_string() == wanted)
-    };
-    match ports.any(|(name, port)| matches!(port, Port::Udp(_)) && is_wanted(name, *port)) {
-        true => Err(Failure::invalid(format!("port {wanted} of {service} is for UDP, and only TCP can be forwarded"))),
-        false => Ok(()),
-    }
 }

@@ -18,6 +18,9 @@ impl Check<'_> {
             let help = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
             self.report(at, format!("the service has no port {:?}", port.as_str())).help = help;
         }
+        if let Some(port) = unit.udp_ports().find(|port| health.probe.port() == Some(port)) {
+            self.report(at, format!("the port {:?} is for UDP, and the check needs TCP", port.as_str()));
+        }
         match &health.probe {
             Probe::Http { path, .. } if !path.starts_with('/') || path.contains(char::is_whitespace) => {
                 self.report(at, format!("{path:?} is not a path; it starts with \"/\" and holds no white space"));

@@ -18,7 +18,7 @@ pub(super) struct Podman {
 
 impl Podman {
     pub(super) fn of(node: &Node) -> Result<Self, Failure> {
-        Ok(serde_json::from_value(read_json(&node.data.join("containers/podman.json"))?)?)
+        Ok(serde_json::from_value(read_json(&node.data.join("containers/podman/podman.json"))?)?)
     }
 
     /// Returns the ids of the stored images.

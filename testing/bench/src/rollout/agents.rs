@@ -180,6 +180,7 @@ impl SimulatedProcess {
             message: None,
             memory_kills: 0,
             crash_loop: false,
+            oversized_volume: None,
             exit: None,
         }
     }

@@ -304,6 +304,7 @@ impl Agent {
             message: None,
             memory_kills: 0,
             crash_loop: false,
+            oversized_volume: None,
             exit: None,
         });
         let capacity = Capacity { cpu: Cpu::from_millis(16_000), memory: Bytes::new(64 << 30), ports: None };

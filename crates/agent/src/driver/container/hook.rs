@@ -77,6 +77,11 @@ impl<'a> NetworkSetup<'a> {
         })
     }
 
+    /// True if the container is on Podman's bridge.
+    pub(super) const fn is_bridged(&self) -> bool {
+        !self.is_in_user_space
+    }
+
     /// Adds the options that come before `run`.
     pub(super) fn add_global_options(&self, podman: &mut Command) {
         podman.arg("--hooks-dir").arg(self.folder.join("hook"));
@@ -150,6 +155,7 @@ fn call_monitor(folder: &Path, is_local: bool) -> io::Result<()> {
     if is_local {
         netlink::share_loopback()?
     } else {
+        disable_ipv6().doing("disable IPv6 on its interface")?;
         netlink::set_up_loopback()?
     }
     let (udp, tcp) = Resolver::bind()?;
@@ -159,4 +165,17 @@ fn call_monitor(folder: &Path, is_local: bool) -> io::Result<()> {
     control.push(SendAncillaryMessage::ScmRights(&sockets));
     sendmsg(&monitor, &[IoSlice::new(&pid.to_ne_bytes())], &mut control, SendFlags::empty())?;
     monitor.read_exact(&mut [0])
+}
+
+/// Disables IPv6 in this network namespace, except on loopback. The bridge routes none, but a link-local address would bypass the
+/// firewall of the mesh.
+fn disable_ipv6() -> io::Result<()> {
+    // Podman creates the interface after this hook if the container has a user namespace, and else before.
+    for interface in ["default", "eth0"] {
+        match fs::write(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"), "1") {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }

@@ -16,6 +16,7 @@ mod run;
 
 use std::fs;
 use std::io;
+use std::net::Ipv4Addr;
 
 use icefield_spec::{Image, Run, Unit};
 
@@ -34,6 +35,9 @@ const CREATED: &str = "container";
 const SECRETS: &str = "container-secrets";
 /// The record of the container's first process, in a replica's folder.
 const PROCESS: &str = "container.json";
+
+/// The file with the container's address on the bridge, in a replica's directory.
+const ADDRESS: &str = "container.address";
 
 /// Runs containers that share the kernel of their node.
 pub(super) struct ContainerDriver;
@@ -55,14 +59,8 @@ impl Driver for ContainerDriver {
         }
     }
 
-    /// Returns root of the containers' user namespace for a service that would have a user of its own: images expect to start as
-    /// root, and to have other users.
-    fn account(&self, host: &DriverHost, unit: &Unit, own: Option<Account>) -> Option<Account> {
-        let own = Account { names: None, ..own? };
-        match host.separates_users && unit.user.is_none() {
-            true => Some(Account { uid: Podman::FIRST_USER, gid: Podman::FIRST_USER, ..own }),
-            false => Some(own),
-        }
+    fn account(&self, _host: &DriverHost, own: Option<Account>) -> Option<Account> {
+        Some(Account { names: None, ..own? })
     }
 
     fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
@@ -116,9 +114,11 @@ impl Driver for ContainerDriver {
     }
 }
 
-/// Returns the first process of a run that is a container with a network of its own.
-pub(crate) fn first_process_of_container(order: &RunOrder, home: &ReplicaHome) -> Option<u32> {
-    sandbox::settings::<ContainerOrder>(order).ok()?.network?;
+/// Returns the address that Podman has given the running container of a replica, if it is on the bridge.
+pub(crate) fn bridge_address(home: &ReplicaHome) -> Option<Ipv4Addr> {
     let process: Process = record::read(&home.root().join(PROCESS)).ok()??;
-    process.pid().filter(|_| process.is_alive())
+    if !process.is_alive() {
+        return None;
+    }
+    fs::read_to_string(home.root().join(ADDRESS)).ok()?.trim().parse().ok()
 }

@@ -1,12 +1,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::Handle;
 use icefield_spec::{
     Bytes, Container, ContainerMount, Image, Limit, LimitedResource, Run, Stop, StopSignal, StopTarget,
 };
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::ContainerIds;
 use crate::driver::exec::expanded;
 use crate::driver::sandbox::resolver::Resolver;
 use crate::driver::sandbox::{
@@ -108,12 +110,11 @@ fn closure_root(
 ) -> Result<Root, NotStarted> {
     let closure = built_closure(launch.unit, launch.system)?.as_str();
     let on_node = PathBuf::from(host.nix.physical(closure));
-    let store = |closure: &Path| text(closure.parent().unwrap_or(closure));
     let mut arguments = ImageSettings::default().arguments(launch, container)?;
     if arguments[0].contains('/') {
         arguments[0] = text(&Path::new(closure).join(&arguments[0]));
     }
-    let mut options = vec![format!("--volume={}:{}:ro", store(&on_node), store(Path::new(closure)))];
+    let mut options = vec![format!("--volume={}:{}:ro", host.nix.physical_folder().display(), host.nix.store_folder())];
     options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
     options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
     let image = vec!["--rootfs".into(), format!("{}:O", podman.folder.join("empty").display())];
@@ -123,8 +124,8 @@ fn closure_root(
 fn user_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Vec<String> {
     let mut options = Vec::new();
     match (launch.account, &container.user) {
-        (Some(account), user) if account.uid == Podman::FIRST_USER => {
-            options.extend(["uid", "gid"].map(|id| format!("--{id}map=0:{}:{}", Podman::FIRST_USER, Podman::USERS)));
+        (Some(account), user) if ContainerIds::ALL.contains(&account.uid) => {
+            options.extend(["uid", "gid"].map(|id| format!("--{id}map=0:{}:{}", account.uid, ContainerIds::SIZE)));
             options.extend(user.iter().map(|user| format!("--user={user}")));
         }
         (Some(account), _) if !account.is_root() => options.push(format!("--user={}:{}", account.uid, account.gid)),
@@ -211,7 +212,9 @@ fn check_mount_points<'a>(
 ) -> Result<(), NotStarted> {
     for target in targets {
         if let Ok(within) = Path::new(target).strip_prefix(outer)
-            && folder.join(within).symlink_metadata().is_err()
+            && Handle::open(folder)
+                .and_then(|root| within.iter().try_fold(root, |parent, name| parent.child(name)))
+                .is_err()
         {
             let within = within.display();
             return Err(NotStarted::for_good(format!(

@@ -14,10 +14,10 @@ use zeroize::Zeroizing;
 
 use super::hook::NetworkSetup;
 use super::order::ContainerOrder;
-use super::{CREATED, PROCESS, SECRETS};
+use super::{ADDRESS, CREATED, PROCESS, SECRETS};
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
-use crate::driver::sandbox::{Doing as _, Monitor, MonitorEvent, Podman, delete, run_tool};
+use crate::driver::sandbox::{Doing as _, Monitor, MonitorEvent, Podman, delete, run_tool, run_tool_into};
 use crate::process::{Process, signal_descendants_of};
 use crate::replica::pidfd;
 use crate::shim::{Outcome, RunOrder, SecretValues, signal_number};
@@ -39,7 +39,7 @@ pub(super) async fn run(
 ) -> io::Result<Outcome> {
     // The paths of sockets must be short.
     std::env::set_current_dir(home.root())?;
-    [CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
+    [ADDRESS, CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
     if container.nice > 0 {
         // An agent that already gives way to others cannot give more than it has.
         let _ = setpriority_process(None, container.nice.into());
@@ -62,6 +62,13 @@ pub(super) async fn run(
     delete(&variables_file(&container.podman, &container.name))?;
     let conmon = read_pid(CONMON_PID)?;
     let first = first_process(conmon)?;
+    // Podman forgets a container that has exited.
+    if network.as_ref().is_some_and(NetworkSetup::is_bridged)
+        && let Err(error) = record_address(&container)
+        && first_process(conmon)?.is_some()
+    {
+        return Err(error);
+    }
     monitor.set_ready()?;
     let running = RunningContainer {
         conmon,
@@ -166,6 +173,20 @@ fn add_variables(
     write(&lines)?;
     command.arg("--env-file").arg(path);
     Ok(())
+}
+
+/// Records the address that Podman has assigned. The container itself could claim any, in a nested network namespace.
+fn record_address(container: &ContainerOrder) -> io::Result<()> {
+    let mut inspect = container.podman.command();
+    inspect.args([
+        "container",
+        "inspect",
+        "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
+        &container.name,
+    ]);
+    let draft = format!("{ADDRESS}.new");
+    run_tool_into(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).doing("find the container's address")?;
+    fs::rename(draft, ADDRESS)
 }
 
 fn read_pid(file: &str) -> io::Result<Pid> {

@@ -72,7 +72,7 @@ impl Driver for MicrovmDriver {
         }
     }
 
-    fn account(&self, host: &DriverHost, _unit: &Unit, own: Option<Account>) -> Option<Account> {
+    fn account(&self, host: &DriverHost, own: Option<Account>) -> Option<Account> {
         let mut account = Account { names: None, ..own? };
         // Where the device belongs to the group of root, that group must not come with it.
         account.groups.extend(host.kvm.filter(|group| *group != 0));

@@ -1,6 +1,6 @@
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -42,11 +42,6 @@ impl Podman {
     /// The time that a command may take which does not copy an image. Commands wait for each other.
     pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-    /// The first of the 65,536 users of a node that stand for those in containers, if containers are kept from being root. It is
-    /// the same on all nodes, so that volumes can move, and above the ranges that systemd and `useradd` give away.
-    pub(crate) const FIRST_USER: u32 = 2_000_000_000;
-    pub(crate) const USERS: u32 = 65_536;
-
     /// Returns the agent's Podman, if it was set up since the machine started.
     pub(crate) fn find(home: &Home) -> Option<Self> {
         Self::recorded(home).filter(Self::is_set_up)
@@ -63,8 +58,8 @@ impl Podman {
             None => {
                 let memory = memory_folder(&host.home)?;
                 let podman =
-                    Self { program, folder: host.home.containers(), memory, boot: boot_id()?, path, home, runtime };
-                podman.set_up(host.separates_users).inspect_err(|_| podman.remove_memory())?;
+                    Self { program, folder: host.home.podman(), memory, boot: boot_id()?, path, home, runtime };
+                podman.set_up().inspect_err(|_| podman.remove_memory())?;
                 podman
             }
         };
@@ -98,29 +93,29 @@ impl Podman {
     }
 
     fn recorded(home: &Home) -> Option<Self> {
-        record::read(&home.containers().join("podman.json")).ok().flatten()
+        record::read(&home.podman().join("podman.json")).ok().flatten()
     }
 
-    fn set_up(&self, separates_users: bool) -> io::Result<()> {
+    fn set_up(&self) -> io::Result<()> {
         self.delete_folder()?;
         let storage = self.folder.join("storage");
         for folder in [&self.folder, &storage, &self.folder.join("tmp"), &self.folder.join("images")] {
-            DirBuilder::new().mode(0o700).create(folder).doing(format_args!("make {}", folder.display()))?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(folder)
+                .doing(format_args!("make {}", folder.display()))?;
         }
         fs::create_dir(self.folder.join("empty"))?;
         for name in OF_CONTAINERS {
             // Without root, Podman has made one of them while it deleted the storage of an earlier boot.
-            DirBuilder::new().recursive(true).mode(0o711).create(self.memory.join(name))?;
+            DirBuilder::new().recursive(true).mode(0o700).create(self.memory.join(name))?;
             symlink(self.memory.join(name), storage.join(name))?;
         }
+        // The root of each container passes through here to a directory that only it can enter.
+        fs::set_permissions(self.memory.join("overlay-containers"), fs::Permissions::from_mode(0o711))?;
         // Since version 4.8, Podman has a database of SQLite instead of the folder `libpod`.
-        symlink(self.memory.join("db.sql"), storage.join("db.sql"))?;
-        if separates_users {
-            // Root of the containers must get in. Podman would open these folders to everybody for that.
-            for folder in [&self.folder, &self.folder.join("tmp"), &self.memory] {
-                chown(folder, Some(Self::FIRST_USER), Some(Self::FIRST_USER))?;
-            }
-        }
+        symlink(self.memory.join("libpod/db.sql"), storage.join("db.sql"))?;
         // Without root, the first command leaves a process that keeps the user namespace. It must not belong to a replica.
         run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).doing("use Podman")
     }

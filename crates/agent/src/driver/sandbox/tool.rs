@@ -1,4 +1,3 @@
-use std::fs;
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -6,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use icefield_fs::untrusted::remove_tree;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
@@ -23,13 +23,18 @@ const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 /// # Errors
 /// It fails or takes longer. The message is the last line of its errors.
 pub(crate) fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
-    run(command, limit, || Ok(()))
+    run_tool_into(command, Stdio::null(), limit)
+}
+
+/// Runs a program like [`run_tool`], and writes its standard output to `output`.
+pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, limit: Duration) -> io::Result<()> {
+    run(command.stdout(output), limit, || Ok(()))
 }
 
 /// Runs a program like [`run_tool`], and ends it before it has filled the disk with `folder`.
 pub(crate) fn run_tool_on(folder: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
     check_room(folder)?;
-    run(command, limit, || check_room(folder))
+    run(command.stdout(Stdio::null()), limit, || check_room(folder))
 }
 
 /// Fails if the disk with `folder` is nearly full.
@@ -47,7 +52,7 @@ pub(super) fn check_room(folder: &Path) -> io::Result<()> {
 
 fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let name = Path::new(command.get_program()).file_name().unwrap_or_default().display().to_string();
-    let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0).spawn();
+    let child = command.stderr(Stdio::piped()).process_group(0).spawn();
     let mut child = child.doing(format_args!("start {name}"))?;
     let (sender, errors) = mpsc::channel();
     if let Some(pipe) = child.stderr.take() {
@@ -93,15 +98,7 @@ fn last_line(mut pipe: impl Read) -> String {
 
 /// Deletes a file or a folder, if it exists.
 pub(crate) fn delete(path: &Path) -> io::Result<()> {
-    let deleted = match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
-    match deleted {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        deleted => deleted.doing(format_args!("delete {}", path.display())),
-    }
+    remove_tree(path).doing(format_args!("delete {}", path.display()))
 }
 
 #[cfg(test)]

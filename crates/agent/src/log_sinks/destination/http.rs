@@ -2,12 +2,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_api::SecretValue;
-use icefield_client::{Http, HttpOptions, read_body, send_untrusted};
+use icefield_client::{Http, HttpOptions, read_body};
 use icefield_spec::{HttpEndpoint, Name};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
-use super::{Failure, NodeContext, Refusals, SendError, loki, otlp, root_cause};
+use super::{Failure, Network, NodeContext, Refusals, SendError, loki, otlp, root_cause};
 use crate::log_sinks::line::LogLine;
 use crate::probe::verified;
 
@@ -15,6 +15,7 @@ use crate::probe::verified;
 #[derive(Debug)]
 pub(in crate::log_sinks) struct HttpSink {
     http: Http,
+    network: Network,
     url: String,
     headers: HeaderMap,
     format: Format,
@@ -52,6 +53,7 @@ impl HttpSink {
         secrets: &BTreeMap<Name, SecretValue>,
         format: Format,
         context: &NodeContext,
+        network: Network,
     ) -> Result<Self, Failure> {
         let texts = endpoint.headers.iter().map(|(name, value)| (name, HeaderValue::from_str(value).ok()));
         let secrets = endpoint.secret_headers.iter().map(|(name, secret)| {
@@ -85,7 +87,7 @@ impl HttpSink {
         }
         let http = Http::new(options, tls);
         let node = context.node.clone();
-        Ok(Self { http, url, headers, format, node, patience: Self::REQUEST })
+        Ok(Self { http, network, url, headers, format, node, patience: Self::REQUEST })
     }
 
     /// Removes the values of secret headers from an answer. Some servers repeat a token that they refuse.
@@ -106,7 +108,7 @@ impl HttpSink {
             true => Failure::new(format!("{} does not answer in time", self.url)),
             false => Failure::new(format!("{}: {}", self.url, root_cause(&error))),
         };
-        let answer = send_untrusted(request.timeout(self.patience)).await.map_err(failed)?;
+        let answer = self.network.send(request.timeout(self.patience)).await.map_err(failed)?;
         let status = answer.status();
         let pause = answer.headers().get(RETRY_AFTER).cloned();
         let text = read_body(answer, Self::ANSWER).await;
@@ -154,7 +156,7 @@ mod tests {
             user: None,
             shim: Vec::new(),
         };
-        HttpSink::new(&endpoint, &secrets, Format::Otlp, &context).unwrap()
+        HttpSink::new(&endpoint, &secrets, Format::Otlp, &context, Network::Agent).unwrap()
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod command;
 mod http;
 mod loki;
+mod network;
 mod otlp;
 mod syslog;
 
@@ -13,10 +14,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use icefield_api::SecretValue;
-use icefield_spec::{Name, SinkTarget};
+use icefield_spec::{LogSink, Name, SinkTarget};
 
 use self::command::CommandSink;
 use self::http::{Format, HttpSink};
+use self::network::Network;
 use self::syslog::SyslogSink;
 use super::line::LogLine;
 
@@ -83,20 +85,28 @@ impl Destination {
     const LONGEST_LINE: usize = 64 << 10;
 
     pub(super) fn new(
-        target: &SinkTarget,
+        sink: &LogSink,
         secrets: &BTreeMap<Name, SecretValue>,
         context: &NodeContext,
     ) -> Result<Self, Failure> {
         let node = context.node.clone();
-        Ok(match target {
+        let network = if sink.namespace.is_some() && context.user.is_some() {
+            Network::of_tenants().map_err(|error| Failure::new(format!("cannot drop privileges: {error}")))?
+        } else {
+            Network::Agent
+        };
+        Ok(match &sink.to {
             SinkTarget::Loki { endpoint, labels } => {
                 let format = Format::Loki { labels: labels.clone() };
-                Self::Http(HttpSink::new(endpoint, secrets, format, context)?)
+                Self::Http(HttpSink::new(endpoint, secrets, format, context, network)?)
             }
-            SinkTarget::Otlp { endpoint } => Self::Http(HttpSink::new(endpoint, secrets, Format::Otlp, context)?),
+            SinkTarget::Otlp { endpoint } => {
+                Self::Http(HttpSink::new(endpoint, secrets, Format::Otlp, context, network)?)
+            }
             SinkTarget::Syslog { address, protocol } => Self::Syslog(SyslogSink {
                 address: address.clone(),
                 protocol: *protocol,
+                network,
                 node,
                 authorities: context.authorities.clone(),
             }),

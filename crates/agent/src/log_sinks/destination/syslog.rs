@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::{Failure, root_cause};
+use super::{Failure, Network, root_cause};
 use crate::log_sinks::line::LogLine;
 use crate::probe::verified;
 
@@ -22,6 +22,7 @@ use crate::probe::verified;
 pub(in crate::log_sinks) struct SyslogSink {
     pub(super) address: String,
     pub(super) protocol: SyslogProtocol,
+    pub(super) network: Network,
     pub(super) node: Name,
     pub(super) authorities: PathBuf,
 }
@@ -40,11 +41,19 @@ impl SyslogSink {
             match self.protocol {
                 SyslogProtocol::Udp => self.send_datagrams(lines).await.map_err(|error| failed(&error)),
                 SyslogProtocol::Tcp => {
-                    let stream = TcpStream::connect(&self.address).await.map_err(|error| failed(&error))?;
+                    let stream = self
+                        .network
+                        .run(TcpStream::connect(self.address.clone()))
+                        .await
+                        .map_err(|error| failed(&error))?;
                     self.send_stream(stream, lines).await.map_err(|error| failed(&error))
                 }
                 SyslogProtocol::Tls => {
-                    let stream = TcpStream::connect(&self.address).await.map_err(|error| failed(&error))?;
+                    let stream = self
+                        .network
+                        .run(TcpStream::connect(self.address.clone()))
+                        .await
+                        .map_err(|error| failed(&error))?;
                     let stream = self.secure(stream).await?;
                     self.send_stream(stream, lines).await.map_err(|error| failed(&error))
                 }
@@ -92,7 +101,7 @@ impl SyslogSink {
         let address = tokio::net::lookup_host(&self.address).await?.next();
         let address = address.ok_or_else(|| io::Error::other("its name has no address"))?;
         let own = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(own).await?;
+        let socket = self.network.run(UdpSocket::bind(own)).await?;
         socket.connect(address).await?;
         for line in lines {
             socket.send(self.message(line).as_bytes()).await?;
@@ -119,6 +128,7 @@ mod tests {
     #[test]
     fn a_message_has_the_fields_of_the_standard() {
         let sink = SyslogSink {
+            network: Network::Agent,
             address: String::new(),
             protocol: SyslogProtocol::Tcp,
             node: Name::new("n1").unwrap(),

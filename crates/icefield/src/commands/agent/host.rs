@@ -40,7 +40,11 @@ pub(super) fn host_config(arguments: &AgentArgs) -> Result<HostConfig, CommandEr
     if !arguments.manage_host {
         return Ok(HostConfig::default());
     }
-    Ok(HostConfig { resolv_conf: Some(RESOLV_CONF.into()), firewall: is_public(resolve(&arguments.address)?) })
+    Ok(HostConfig {
+        resolv_conf: Some(RESOLV_CONF.into()),
+        firewall: is_public(resolve(&arguments.address)?),
+        blocks_metadata: Some(!arguments.allow_cloud_metadata),
+    })
 }
 
 /// Returns the resolvers for names outside the cluster: those on the command line, else those of the machine.

@@ -78,6 +78,9 @@ pub(crate) struct AgentArgs {
     /// Let services that ask for it have this capability, such as NET_ADMIN; may be given several times
     #[arg(long, env = "ICEFIELD_ALLOW_CAPABILITY", value_name = "CAPABILITY", value_delimiter = ',')]
     allow_capability: Vec<Capability>,
+    /// Let services reach the cloud's metadata service, which --manage-host blocks. It has the machine's credentials and join token
+    #[arg(long, env = "ICEFIELD_ALLOW_CLOUD_METADATA")]
+    allow_cloud_metadata: bool,
     /// Switch this node to the NixOS system of its base with this profile (/nix/var/nix/profiles/system on a NixOS host).
     /// Without it, the agent does not change the node's system
     #[arg(long, value_name = "PROFILE", help_heading = "NixOS system of the node")]

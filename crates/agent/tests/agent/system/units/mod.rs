@@ -22,7 +22,8 @@ fn nix(fixture: &Fixture) -> NixConfig {
     let path = fixture.path("nix");
     let script = "#!/bin/sh\ncase \"$*\" in *--version*) echo 'nix (Nix) 2.18.1' ;; esac\n";
     write_script(&path, script);
-    NixConfig { program: path.into(), store: None }
+    write_script(&fixture.path("nix-store"), script);
+    NixConfig { program: path.into(), store: Some(format!("local?store={}", fixture.path("store").display())) }
 }
 
 fn config(fixture: &Fixture, systemd: SystemdConfig) -> AgentConfig {
@@ -46,11 +47,12 @@ fn unit_of(run: Run) -> Unit {
 
 /// Returns a `nix(…)` service `web` whose program is `script`.
 fn program(fixture: &Fixture, folder: &str, script: &str, command: &[&str]) -> Unit {
-    let closure = fixture.path(folder).join(format!("{HASH}-icefield-web"));
+    let closure = fixture.path("store").join(format!("{HASH}-{folder}"));
     fs::create_dir_all(closure.join("bin")).unwrap();
     fs::create_dir_all(closure.join("lib/systemd/system")).unwrap();
     write_script(&closure.join("bin/web"), &format!("#!/bin/sh\n{script}\n"));
-    let text = "[Unit]\nDescription=Replica %i of web\n\n[Service]\nType=exec\nExecStart=/usr/bin/env \"web\"\nRestart=always\n";
+    // A unit in the closure is the tenant's, and must have no effect.
+    let text = "[Service]\nExecStartPre=+/bin/false\n";
     fs::write(closure.join("lib/systemd/system/icefield-web@.service"), text).unwrap();
     let command = command.iter().map(|word| (*word).to_owned()).collect();
     unit_of(Run::Nix { package: NixSource::Reference("web".into()), command, closures: closures(&closure) })
@@ -68,7 +70,8 @@ fn modules(fixture: &Fixture, folder: &str, units: &[(&str, &str)], wanted: &[&s
     for (key, value) in more.as_object().unwrap() {
         all[key] = value.clone();
     }
-    let manifest = store.join(format!("{HASH}-db"));
+    fs::create_dir_all(fixture.path("store")).unwrap();
+    let manifest = fixture.path("store").join(format!("{HASH}-{folder}"));
     fs::write(&manifest, all.to_string()).unwrap();
     unit_of(Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: closures(&manifest) })
 }

@@ -38,16 +38,13 @@ async fn a_program_is_the_unit_of_its_closure() {
     assert_eq!(systemd.property(&service, "Description"), "Replica 3 of web");
     assert_eq!(systemd.property(&service, "MemoryMax"), (64 << 20).to_string());
     assert_eq!(systemd.property(&service, "Restart"), "no");
-    assert!(fs::read_link(systemd.unit(&service)).unwrap().ends_with("lib/systemd/system/icefield-web@.service"));
     until("it has written", || log(&fixture, "web/3").ends_with('\n')).await;
     let work = fixture.data().canonicalize().unwrap().join("replicas/web-3/work");
     assert_eq!(log(&fixture, "web/3"), format!("web 3 {port} --port={port} 100% $x {}\n", work.display()));
-    let link = fs::read_link(systemd.unit(&service)).unwrap();
     // Their order depends on the revision.
     let mut own = [target.clone(), service.clone(), format!("{service}.d")];
     own.sort();
     assert_eq!(systemd.units(), own);
-    assert!(link.is_absolute());
 
     // A new revision replaces the old one.
     let new = program(&fixture, "new", "exec sleep 2000", &["web"]);

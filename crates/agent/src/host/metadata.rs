@@ -1,0 +1,61 @@
+//! Keeps services from the metadata service of their cloud, which has the machine's credentials and its join token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_spec::CLOUD_METADATA_NETWORKS;
+use tokio::task::spawn_blocking;
+
+use crate::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
+use crate::driver::Drivers;
+use crate::nftables;
+
+/// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Keeps the table `icefield_metadata` in place, or deletes it unless `is_blocked`. It stays when the agent exits.
+pub(crate) async fn guard_metadata(drivers: Arc<Drivers>, is_blocked: bool) {
+    let mut has_failed = false;
+    loop {
+        let drivers = Arc::clone(&drivers);
+        let written = spawn_blocking(move || nftables::apply(&drivers.host.tool("nft")?, &rules(is_blocked))).await;
+        if !is_blocked {
+            return;
+        }
+        if let Ok(Err(error)) = written
+            && !std::mem::replace(&mut has_failed, true)
+        {
+            tracing::warn!(%error, "services can reach the cloud's metadata service");
+        }
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+fn rules(is_blocked: bool) -> String {
+    let deletion = "table inet icefield_metadata\ndelete table inet icefield_metadata\n";
+    if !is_blocked {
+        return deletion.into();
+    }
+    let networks = CLOUD_METADATA_NETWORKS.join(", ");
+    let users = [TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::ALL];
+    let users = users.map(|range| format!("{}-{}", range.start(), range.end())).join(", ");
+    // Google and Azure serve DNS at the same address. The IPv6 addresses are those of AWS, Google and OpenStack.
+    format!(
+        r#"{deletion}table inet icefield_metadata {{
+            chain of_services {{
+                ip daddr {{ {networks} }} tcp dport != 53 tcp flags & (syn | ack) == syn reject with tcp reset
+                ip6 daddr {{ fd00:ec2::254, fd20:ce::254, fe80::a9fe:a9fe }} tcp dport != 53 reject with tcp reset
+            }}
+            chain programs {{
+                type filter hook output priority 0
+                meta skuid {{ {users} }} jump of_services
+            }}
+            chain containers {{
+                type filter hook forward priority -1
+                iifname "podman*" jump of_services
+                iifname "cni-podman*" jump of_services
+            }}
+        }}
+        "#
+    )
+}

@@ -1,0 +1,121 @@
+//! Enforces the declared sizes of volumes by measuring them, since few file systems have project quotas turned on.
+//!
+//! A volume above its size is reported. Its replica is stopped only when the disk runs low, because then it endangers others.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use icefield_fs::untrusted::disk_usage;
+use icefield_plan::{NodePlan, ReplicaId};
+use icefield_spec::{Bytes, Name};
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+
+use super::MEASURING;
+use crate::agent_loop::AgentEvent;
+use crate::data::Home;
+use crate::data::free_under_pressure;
+
+/// The time between two checks of the free space.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between two measurements while the disk has room.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A volume with a declared size.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct VolumeLimit {
+    replica: ReplicaId,
+    key: Name,
+    directory: PathBuf,
+    size: Bytes,
+}
+
+/// The replicas whose volumes exceed their sizes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Oversized {
+    /// The key of one such volume of each.
+    pub(crate) volumes: BTreeMap<ReplicaId, Name>,
+    /// Those that must not run, because their excess endangers the disk.
+    pub(crate) stopped: BTreeMap<ReplicaId, Name>,
+}
+
+impl VolumeLimit {
+    /// Returns the limits of a plan. The volume of a virtual machine is a disk image, which cannot outgrow its size.
+    pub(crate) fn all(home: &Home, plan: &NodePlan) -> Vec<Self> {
+        let mut limits = Vec::new();
+        for (id, replica) in &plan.replicas {
+            let Some(planned) = plan.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
+            for (key, volume) in &replica.volumes {
+                let Some(size) = planned.unit.volumes.get(key).and_then(|declared| declared.size) else { continue };
+                limits.push(Self {
+                    replica: id.clone(),
+                    key: key.clone(),
+                    directory: home.volume(volume.id).data(),
+                    size,
+                });
+            }
+        }
+        limits
+    }
+
+    /// Returns the bytes that the volume takes beyond its size.
+    fn excess(&self) -> u64 {
+        match disk_usage(&self.directory, MEASURING) {
+            Ok(used) => used.saturating_sub(self.size.get()),
+            // Directories that are too deep to measure could hide any amount.
+            Err(error) if error.kind() == ErrorKind::QuotaExceeded => u64::MAX,
+            Err(_) => 0,
+        }
+    }
+}
+
+impl Oversized {
+    /// Measures volumes. `free` is the free space in bytes, if the disk is low.
+    fn among(limits: Vec<VolumeLimit>, free: Option<u64>) -> Self {
+        let mut found = Self::default();
+        for limit in limits {
+            let excess = limit.excess();
+            // A small excess is not what fills the disk.
+            if free.is_some_and(|free| excess > free / 10) {
+                found.stopped.insert(limit.replica.clone(), limit.key.clone());
+            }
+            if excess > 0 {
+                found.volumes.insert(limit.replica, limit.key);
+            }
+        }
+        found
+    }
+}
+
+/// Measures the volumes of `limits`, and reports each change to the agent's loop until that exits.
+pub(crate) async fn watch_limits(
+    home: Home,
+    mut limits: watch::Receiver<Vec<VolumeLimit>>,
+    events: mpsc::UnboundedSender<AgentEvent>,
+) -> Option<()> {
+    let mut reported = Oversized::default();
+    let mut due = Instant::now();
+    let mut was_disk_low = false;
+    let mut measured = Vec::new();
+    loop {
+        let current = limits.wait_for(|limits| !limits.is_empty() || !measured.is_empty()).await.ok()?.clone();
+        let disk = home.volumes();
+        let free = spawn_blocking(move || free_under_pressure(&disk)).await.ok()?;
+        let is_disk_low = free.is_some();
+        let start = Instant::now();
+        if start >= due || is_disk_low != was_disk_low || current != measured {
+            measured.clone_from(&current);
+            was_disk_low = is_disk_low;
+            let found = spawn_blocking(move || Oversized::among(current, free)).await.ok()?;
+            // Measuring takes at most a hundredth of the time, or a tenth when it is urgent.
+            due = start + if is_disk_low { start.elapsed() * 10 } else { MEASURE_INTERVAL.max(start.elapsed() * 100) };
+            if found != reported {
+                events.send(AgentEvent::VolumesMeasured(found.clone())).ok()?;
+                reported = found;
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
