@@ -1,6 +1,6 @@
 //! The routes in the form that requests use.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
@@ -37,6 +37,8 @@ pub(crate) struct Rule {
     /// The counters of the services that get a share of its requests.
     pub(crate) counters: Vec<Arc<RequestCounter>>,
     pub(crate) auth: Option<Auth>,
+    /// True if some route to one of its services asks for a login, which a smuggled request would bypass.
+    pub(crate) has_guarded_backend: bool,
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -92,6 +94,8 @@ impl Table {
     ) -> Self {
         let mut balancer = |to: &[Backend]| Balancer::weighted(to.iter().map(|to| (to.weight, replicas(to))));
         let mut rules: HashMap<String, Vec<Arc<Rule>>> = HashMap::new();
+        let guarded = config.gateway.routes.iter().filter(|route| route.auth.is_some());
+        let guarded: HashSet<_> = guarded.flat_map(Route::backends).map(|to| &to.service).collect();
         for route in &config.gateway.routes {
             let auth = route.auth.as_ref().map(|auth| match auth {
                 RouteAuth::Basic { secret } => {
@@ -116,6 +120,7 @@ impl Table {
                 key: BuildHasherDefault::<DefaultHasher>::new().hash_one((route.pattern(), rate)),
                 balancer: if let RouteAction::Forward(to) = &route.to { balancer(to) } else { Balancer::default() },
                 auth,
+                has_guarded_backend: backends.iter().any(|to| guarded.contains(&to.service)),
                 request_headers: route.request_headers.iter().filter_map(header).collect(),
                 response_headers: route.response_headers.iter().filter_map(header).collect(),
             };

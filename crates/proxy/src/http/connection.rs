@@ -20,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::inflow::Inflow;
 use super::linger::Lingering;
+use super::pool::ClientId;
 use super::request::handle;
 use crate::certificates::ACME_PROTOCOL;
 use crate::limits::Slot;
@@ -54,6 +55,7 @@ pub(crate) enum Role {
 
 /// The state of a client's connection that its requests share.
 pub(super) struct Connection {
+    pub(super) id: ClientId,
     pub(super) proxy: Arc<Proxy>,
     pub(super) slot: Slot,
     pub(super) role: Role,
@@ -98,7 +100,7 @@ pub(crate) async fn serve_tls(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot) 
 impl Connection {
     fn new(proxy: Arc<Proxy>, slot: Slot, role: Role, is_secure: bool) -> Arc<Self> {
         let (waiting, progress, cancelled, has_upload) = Default::default();
-        Arc::new(Self { proxy, slot, role, is_secure, waiting, progress, cancelled, has_upload })
+        Arc::new(Self { id: ClientId::next(), proxy, slot, role, is_secure, waiting, progress, cancelled, has_upload })
     }
 
     /// True if the rules of the mesh have allowed a request, and no longer do.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use hyper::body::{Body as _, Incoming, SizeHint};
 use hyper::client::conn::http1::{Builder, SendRequest};
-use hyper::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -70,6 +70,11 @@ impl Http1Connection {
         let has_body = !request.body().is_end_stream();
         let progress = request.body().progress();
 
+        // A replica that leaves the body unread would run it as a request of its own before the connection is dropped.
+        if has_body && !matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH) {
+            close_after(request);
+        }
+        let is_last = request.headers().get(CONNECTION).is_some_and(|value| value == "close");
         let sent = self.sender.try_send_request(take_copy(request)).await;
         let mut response = sent.map_err(|error| SendError::restoring(request, error))?;
 
@@ -79,7 +84,7 @@ impl Http1Connection {
         if is_early_upgrade || !has_valid_framing(&response) {
             return Err(SendError::Failed);
         }
-        self.is_reusable = !is_early && allows_reuse(request.method(), has_body, &response);
+        self.is_reusable = !is_early && !is_last && allows_reuse(request.method(), has_body, &response);
         detach_values(response.headers_mut());
         Ok(response.map(|body| self.response = ResponseState::Streaming(body)))
     }
@@ -136,6 +141,11 @@ impl Drop for Http1Connection {
     }
 }
 
+/// Tells the replica to read no further request from the connection.
+pub(super) fn close_after(request: &mut Request<Upload>) {
+    request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+}
+
 /// True if another client's request may follow an exchange whose messages both end as announced.
 fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) -> bool {
     // Many programs send a body in response to HEAD. If it came late, it would pass for the next response.
@@ -147,9 +157,8 @@ fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) 
     if forbids_body && announces_body(response.headers()) {
         return false;
     }
-    // Some leave a body unread if they do not expect or accept it, and then parse it as the start of the next request.
-    let expects_body = matches!(*method, Method::POST | Method::PUT | Method::PATCH);
-    if has_body && !(expects_body && response.status().is_success()) {
+    // Some leave a body unread if they do not accept it, and then parse it as the start of the next request.
+    if has_body && !response.status().is_success() {
         return false;
     }
     // RFC 9112, 6.3: a message with both lengths may be an attempt at response splitting.

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use hyper::header::{HOST, HeaderValue};
+use hyper::body::Body as _;
+use hyper::header::{CONNECTION, HOST, HeaderValue};
 use hyper::{Method, Request, Response, Uri, Version};
 
 use super::body::{Content, Upload};
 use super::connection::{Connection, Role};
+use super::http1::close_after;
 use super::inflow::Inflow;
 use super::refusal::Refusal;
 use super::upstream::{self, FAILURE, Upstream};
@@ -49,7 +51,13 @@ pub(super) async fn answer(
     // A slow request must not keep an old table in memory.
     drop(table);
     let websocket = upstream::websocket(&mut request);
-    let request = rewrite(*request, caller.is_some())?;
+    let is_last =
+        !request.body().is_end_stream() && request.headers().get(CONNECTION).is_some_and(|value| value == "close");
+    let mut request = rewrite(*request, caller.is_some())?;
+    // A gateway sends this against request smuggling, so it must reach the replica.
+    if is_last {
+        close_after(&mut request);
+    }
     let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
     match upstream.forward(connection, request, websocket).await {
         // The caller's proxy decides if another replica gets the request.

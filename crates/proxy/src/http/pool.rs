@@ -4,6 +4,7 @@
 mod tests;
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hyper::body::{Body, SizeHint};
 use hyper::client::conn::{TrySendError, http2};
+use hyper::header::AUTHORIZATION;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
@@ -34,11 +36,32 @@ const KEEP: Duration = Duration::from_secs(30);
 /// their other end can end.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
+/// The identity of a client's connection. Requests carry it as an extension.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ClientId(u64);
+
+impl ClientId {
+    pub(super) fn next() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// True if a request authenticates its whole connection, as NTLM and Negotiate do (RFC 4559, section 6).
+fn authenticates_connection(request: &Request<Upload>) -> bool {
+    request.headers().get_all(AUTHORIZATION).iter().any(|value| {
+        let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        ["ntlm", "negotiate", "kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name.as_bytes()))
+    })
+}
+
 /// A connection to a replica.
 struct Opened<Sender> {
     sender: Sender,
     /// The service in whose name it was opened, if it is a tunnel. No other one may use it.
     owner: Option<ServiceName>,
+    /// The client that has authenticated it. No other one may use it.
+    client: Option<ClientId>,
     since: Instant,
 }
 
@@ -114,9 +137,13 @@ impl Pool {
         lock(&self.http2).retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
     }
 
-    fn take_http1(&self, owner: Option<&ServiceName>) -> Option<Http1> {
+    fn take_http1(&self, owner: Option<&ServiceName>, client: ClientId) -> Option<Http1> {
         let mut idle = lock(&self.http1);
-        let at = idle.iter().rposition(|(open, _)| open.owner.as_ref() == owner && open.sender.is_ready())?;
+        let newest = |client| {
+            idle.iter()
+                .rposition(|(open, _)| open.client == client && open.owner.as_ref() == owner && open.sender.is_ready())
+        };
+        let at = newest(Some(client)).or_else(|| newest(None))?;
         Some(idle.remove(at).0)
     }
 
@@ -165,9 +192,12 @@ impl Lease {
             let response = sent.map_err(|error| SendError::restoring(request, error))?;
             return Ok(response.map(|body| self.source = Source::Http2(Inflow::new(body, Version::HTTP_2))));
         }
+        let client = request.extensions().get().copied().unwrap_or_else(ClientId::next);
+        let authenticated = authenticates_connection(request).then_some(client);
         while !self.is_repeated
-            && let Some(mut open) = replica.pool.take_http1(owner)
+            && let Some(mut open) = replica.pool.take_http1(owner, client)
         {
+            open.client = open.client.or(authenticated);
             match open.sender.send(request).await {
                 Ok(response) => {
                     self.source = Source::Http1(open);
@@ -179,6 +209,7 @@ impl Lease {
             }
         }
         let mut open = Box::pin(open_http1(replica, caller)).await?;
+        open.client = authenticated;
         let response = open.sender.send(request).await.map_err(|_| SendError::Failed)?;
         self.source = Source::Http1(open);
         Ok(response)
@@ -202,7 +233,12 @@ async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn
 
 async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1, NotConnected> {
     let sender = Http1Connection::new(connect(replica, caller).await?).await.map_err(|_| NotConnected::Unreachable)?;
-    Ok(Box::new(Opened { sender, owner: caller.map(|caller| caller.name.clone()), since: Instant::now() }))
+    Ok(Box::new(Opened {
+        sender,
+        owner: caller.map(|caller| caller.name.clone()),
+        client: None,
+        since: Instant::now(),
+    }))
 }
 
 async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<Upload>, NotConnected> {
@@ -221,7 +257,12 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http
     let opened = builder.max_header_list_size(MAX_HEAD as u32).handshake(stream).await;
     let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
     tokio::spawn(connection);
-    lock(&replica.pool.http2).push(Opened { sender: sender.clone(), owner: owner.cloned(), since: Instant::now() });
+    lock(&replica.pool.http2).push(Opened {
+        sender: sender.clone(),
+        owner: owner.cloned(),
+        client: None,
+        since: Instant::now(),
+    });
     Ok(sender)
 }
 

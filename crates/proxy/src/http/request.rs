@@ -15,6 +15,7 @@ use icefield_spec::{Bytes, Route, RouteAction};
 use super::body::{Content, Download, Upload};
 use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
+use super::http1::close_after;
 use super::inflow::Inflow;
 use super::refusal::{Refusal, page, redirect};
 use super::upstream::{self, Upstream};
@@ -215,7 +216,10 @@ impl Exchange {
         if let Some(own) = own_answer(route, request.uri())? {
             return Ok(own);
         }
-        let request = rewrite(rule, *request, websocket.is_some())?;
+        let mut request = rewrite(rule, *request, websocket.is_some())?;
+        if rule.has_guarded_backend && request.version() == Version::HTTP_11 && !request.body().is_end_stream() {
+            close_after(&mut request);
+        }
         let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout: Some(timeout) };
         let response = upstream.forward(&self.connection, request, websocket).await?;
         if let Content::Replica(lease) = response.body() {

@@ -38,8 +38,10 @@ pub(super) struct Upstream<'a> {
 
 /// Returns the client's side of a WebSocket, if the request asks for one.
 pub(super) fn websocket(request: &mut Request<Inflow>) -> Option<OnUpgrade> {
-    (request.version() == Version::HTTP_11 && headers::is_websocket(request.headers()))
-        .then(|| hyper::upgrade::on(request))
+    (request.version() == Version::HTTP_11
+        && headers::is_websocket(request.headers())
+        && request.body().is_end_stream())
+    .then(|| hyper::upgrade::on(request))
 }
 
 /// Makes the request for a replica from a head whose headers are ready, and the path and query `target`.
@@ -83,6 +85,7 @@ impl Upstream<'_> {
         if websocket.is_some() {
             headers::mark_websocket(request.headers_mut());
         }
+        request.extensions_mut().insert(connection.id);
         let mut response = self.exchange(request).await?;
         let is_granted = response.status().is_informational() && headers::is_websocket(response.headers());
         headers::remove_hop_by_hop(response.headers_mut());

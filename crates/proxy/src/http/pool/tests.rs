@@ -186,7 +186,8 @@ fn a_connection_is_closed_after_head() {
 #[test]
 fn a_connection_is_closed_after_a_body_that_the_replica_may_have_left_unread() {
     for method in ["POST", "PUT", "PATCH", "GET", "DELETE"] {
-        let request = format!("{method} /a?b HTTP/1.1\r\nContent-Length: 5\r\n\r\nGET /");
+        let close = if matches!(method, "GET" | "DELETE") { "Connection: close\r\n" } else { "" };
+        let request = format!("{method} /a?b HTTP/1.1\r\nContent-Length: 5\r\n{close}\r\nGET /");
         assert_reuse(&request, OK, !matches!(method, "GET" | "DELETE"));
         assert_reuse(&request, "HTTP/1.1 404 -\r\nContent-Length: 0\r\n\r\n", false);
     }
@@ -231,7 +232,7 @@ fn an_idle_connection_serves_no_other_owner_and_no_retry_and_expires() {
     run(async {
         let backend = Backend::new().await;
         let mut socket = backend.idle_connection().await;
-        assert!(backend.replica.pool.take_http1(Some(&"web".parse().unwrap())).is_none());
+        assert!(backend.replica.pool.take_http1(Some(&"web".parse().unwrap()), ClientId::next()).is_none());
 
         let (mut request, _client) = parse(GET).await;
         let mut retry = Lease::new(Load::of(&backend.replica), Instant::now(), true);
