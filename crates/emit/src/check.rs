@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_plan::NodePlan;
-use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, pieces};
+use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, Volume, expand, pieces};
 
 use crate::{EmitError, sandbox};
 
@@ -40,6 +40,13 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         if !is_absolute {
             return Err(EmitError::Workdir { service: service.clone(), workdir: workdir.clone() });
         }
+        // All other variables are Icefield's own, and hold only names, numbers and addresses.
+        let expanded = expand(workdir, &|name| Some(unit.env.get(name).cloned().unwrap_or_default()));
+        unquoted(service, "the working directory", &expanded.unwrap_or_default())?;
+    }
+    for (key, Volume { source, .. }) in &unit.volumes {
+        let settings = [source.device(), source.filesystem().to_owned(), source.options()];
+        unquoted(service, &format!("the volume {key}"), &settings.concat())?;
     }
     match &unit.run {
         Run::Exec { command } | Run::Nix { command, .. } => {
@@ -61,6 +68,19 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         }
         Run::Microvm(machine) => agents_only(service, sandbox::unwritable_of_microvm(machine)),
         Run::Nixos { .. } => Ok(()),
+    }
+}
+
+/// Checks the value of a systemd setting that has no quoting, in the units of both targets. A line break would begin another
+/// setting, and a backslash could swallow the next one.
+fn unquoted(service: &ServiceName, place: &str, value: &str) -> Result<(), EmitError> {
+    match value.chars().find(|character| character.is_control() || *character == '\\') {
+        Some(character) => Err(EmitError::Character {
+            place: format!("{place} of service {service}"),
+            character,
+            holder: "a setting of a systemd unit",
+        }),
+        None => Ok(()),
     }
 }
 

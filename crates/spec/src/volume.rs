@@ -7,8 +7,8 @@ use crate::{Bytes, Name};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Volume {
-    /// The part of the node's resource `disk` that the volume takes. It has no effect if no node declares `disk`. Only
-    /// folders of a node can have a size.
+    /// The space that a volume on a node may take. It counts towards the node's resource `disk`, if that is declared. A replica
+    /// that exceeds it is stopped while the disk is low.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<Bytes>,
     /// The place where the data is stored.
@@ -97,11 +97,11 @@ impl VolumeSource {
         }
     }
 
-    /// Returns the mount options.
-    pub fn options(&self) -> &str {
+    /// Returns the mount options. They end in `nosuid,nodev`, which overrides what was declared.
+    pub fn options(&self) -> String {
         match self {
-            Self::Nfs { options, .. } => options,
-            Self::Host | Self::Rbd { .. } => "",
+            Self::Nfs { options, .. } if !options.is_empty() => format!("{options},nosuid,nodev"),
+            _ => "nosuid,nodev".into(),
         }
     }
 }

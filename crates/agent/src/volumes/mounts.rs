@@ -14,8 +14,6 @@ use crate::driver::find_program;
 
 /// The time that one command may take; an unreachable file server must not block a replica for ever.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The options that every volume is mounted with.
-const SAFE: &str = "nosuid,nodev";
 /// The folders that are searched for mount programs in addition to `PATH`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The folder in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
@@ -139,10 +137,7 @@ impl Mounter {
             }
         }
         // Whoever declares a service chooses what is mounted, so no file there may grant rights on this node. The last option wins.
-        let options = match mount.source.options() {
-            "" => SAFE.to_owned(),
-            options => format!("{options},{SAFE}"),
-        };
+        let options = mount.source.options();
         let mut arguments = ["-t", mount.source.filesystem(), "-o", &options].map(str::to_owned).to_vec();
         arguments.extend([mount.source.device(), mount.target.display().to_string()]);
         commands.push((self.find("mount", "mount")?, arguments));

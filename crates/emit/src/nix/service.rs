@@ -223,10 +223,8 @@ fn mounts(out: &mut String, unit: &Unit) {
         text::string(out, &volume.source.device());
         out.push_str(";\n        type = ");
         text::string(out, volume.source.filesystem());
-        if !volume.source.options().is_empty() {
-            out.push_str(";\n        options = ");
-            text::string(out, volume.source.options());
-        }
+        out.push_str(";\n        options = ");
+        text::string(out, &volume.source.options());
         out.push_str(";\n      };\n");
     }
     out.push_str("    };\n");

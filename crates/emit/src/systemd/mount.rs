@@ -5,6 +5,8 @@ use std::fmt::Write;
 use icefield_plan::NodePlan;
 use icefield_spec::{ReplicaIndex, ServiceName, VolumeSource};
 
+use super::word::unquoted;
+
 /// Returns the name that systemd requires for the unit of a mount at `folder`.
 pub(super) fn name(folder: &str) -> String {
     let mut name = String::new();
@@ -34,12 +36,9 @@ pub(super) fn text(
     }
     let _ = write!(out, "\n[Unit]\nDescription=A volume of replica {index} of {service}\n");
     out.push_str("Wants=network-online.target\nAfter=network-online.target\n");
-    let percent = |text: &str| text.replace('%', "%%");
-    let _ = write!(out, "\n[Mount]\nWhat={}\nWhere={folder}\n", percent(&source.device()));
+    let _ = write!(out, "\n[Mount]\nWhat={}\nWhere={folder}\n", unquoted(&source.device()));
     let _ = writeln!(out, "Type={}", source.filesystem());
-    if !source.options().is_empty() {
-        let _ = writeln!(out, "Options={}", percent(source.options()));
-    }
+    let _ = writeln!(out, "Options={}", unquoted(&source.options()));
     out
 }
 

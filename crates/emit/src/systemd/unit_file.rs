@@ -151,7 +151,7 @@ fn process(
         return Ok(());
     }
     if let Some(workdir) = command::workdir(service.service, unit, &replica.variables()?)? {
-        let _ = writeln!(out, "WorkingDirectory={}", workdir.replace('%', "%%"));
+        let _ = writeln!(out, "WorkingDirectory={}", word::unquoted(&workdir));
     }
     if unit.process.read_only_root {
         // systemd leaves the folders of StateDirectory= writable by itself.

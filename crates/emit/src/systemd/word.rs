@@ -27,6 +27,11 @@ pub fn assignment(out: &mut String, name: &str, value: &str) {
     }
 }
 
+/// Returns the value of a setting that has no quoting. [`crate::check`] has rejected the characters that it cannot hold.
+pub(super) fn unquoted(text: &str) -> String {
+    text.replace('%', "%%")
+}
+
 /// True if a unit can start the program at `path` without quoting. The first word of a command line cannot be quoted,
 /// and a `$` cannot be escaped in it: systemd would unescape only `argv[0]`, but not the path that it starts.
 pub fn is_plain_path(path: &str) -> bool {

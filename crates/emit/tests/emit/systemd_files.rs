@@ -102,6 +102,28 @@ fn what_only_nixos_can_do_is_refused() {
 
 proptest! {
     #[test]
+    fn no_expanded_text_adds_or_swallows_a_setting(value in "/[a=%$\"\\\\ \n\r]{0,6}") {
+        let declare = |value: &str| {
+            let (mut spec, _) = one(&[("W".to_owned(), value.to_owned())].into(), &[]);
+            spec.services.get_mut("s").expect("it is declared").unit.process.workdir = Some("$W".into());
+            spec
+        };
+        let settings = |value: &str| {
+            let spec = declare(value);
+            let tree = emit(Target::Systemd, &spec, &plans(&spec)).ok()?;
+            let text = unit(&tree, "n", "icefield-s@0").replace("\\\n", " ");
+            Some(text.split(['\n', '\r']).map(|line| line.split('=').next().map(str::to_owned)).collect::<Vec<_>>())
+        };
+        match settings(&value) {
+            Some(found) => prop_assert_eq!(Some(found), settings("/plain")),
+            None => {
+                prop_assert!(value.contains(['\\', '\n', '\r']));
+                prop_assert!(emit(Target::Nix, &declare(&value), &[]).is_err());
+            }
+        }
+    }
+
+    #[test]
     fn any_text_reaches_the_process(
         values_wanted in prop::collection::vec("[^\\x00-\\x08\\x0b-\\x1f\\x7f]{0,12}", 0..5),
         arguments in prop::collection::vec("[^\\x00]{0,12}|[$%\\\\\"';{} \n]{0,6}", 0..5),
