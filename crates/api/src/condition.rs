@@ -60,7 +60,7 @@ pub enum ConditionKind {
     VolumeUnavailable,
     /// A volume takes more space than its declared size.
     VolumeSizeExceeded,
-    /// A service or job names a service or job that another team has removed, or a port that it has changed.
+    /// A service or job names a service that another team has removed, or a port that it has changed.
     DanglingReference,
     /// Replicas of a service exit again and again.
     CrashLoop,

@@ -73,7 +73,9 @@ fn describe(operation: &Operation, generator: &mut SchemaGenerator) -> Value {
         Access::Anyone => json!([]),
         Access::Node | Access::Machine | Access::Server => json!([{ "certificate": [] }]),
         Access::Known | Access::NodeOrAdmin => json!([{ "token": [] }, { "certificate": [] }]),
-        Access::Viewer | Access::Deployer | Access::DeployerOfAll | Access::Admin => json!([{ "token": [] }]),
+        Access::Viewer | Access::ViewerOfAll | Access::Deployer | Access::DeployerOfAll | Access::Admin => {
+            json!([{ "token": [] }])
+        }
     };
     described["x-icefield-access"] = operation.access.word().into();
     if let Some(request) = operation.request {

@@ -11,7 +11,9 @@ use icefield_plan::Generation;
 use icefield_spec::Spec;
 use schemars::SchemaGenerator;
 
-use crate::Access::{Admin, Anyone, Deployer, DeployerOfAll, Known, Machine, Node, NodeOrAdmin, Server, Viewer};
+use crate::Access::{
+    Admin, Anyone, Deployer, DeployerOfAll, Known, Machine, Node, NodeOrAdmin, Server, Viewer, ViewerOfAll,
+};
 use crate::BodySize::{self, Large};
 use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, Stream, Write};
 use crate::operation::{STALE, delete, get, post};
@@ -190,14 +192,14 @@ operations! {
     /// Cordons, drains, uncordons, rolls back or removes a node.
     SteerNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
     /// Shows what draining a node would do, or what is left to do if it is draining; changes nothing.
-    GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", Viewer, Compute);
+    GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", ViewerOfAll, Compute);
     /// Lists the NixOS systems that a node was told to run, newest first.
-    GetNodeHistory() -> NodeHistory = get("node-history", "/v1/nodes/{node}/history", Viewer, Read).query(READ);
+    GetNodeHistory() -> NodeHistory = get("node-history", "/v1/nodes/{node}/history", ViewerOfAll, Read).query(READ);
     /// Returns one of the last generations of a node, from its agent.
     GetNodeGeneration() -> PastGeneration =
-        get("node-generation", "/v1/nodes/{node}/generations/{number}", Viewer, Read);
+        get("node-generation", "/v1/nodes/{node}/generations/{number}", ViewerOfAll, Read);
     /// Lists a base's last rollouts, newest first.
-    ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", Viewer, Read).query(READ);
+    ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ViewerOfAll, Read).query(READ);
     /// Pauses, resumes, confirms or undoes the rollout of a base.
     SteerBaseRollout(RolloutAction) -> BaseRolloutAnswer =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
@@ -331,14 +333,14 @@ operations! {
     StepRound(RoundStep) -> RoundAnswer = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
-    GetMetrics() -> Text = get("metrics", "/metrics", Viewer, Read).local().works_for(30);
+    GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().works_for(30);
     /// Returns the metrics of a node and of its replicas as OpenMetrics.
-    GetNodeMetrics() -> Text = get("node-metrics", "/v1/nodes/{node}/metrics", Viewer, Stream).local();
+    GetNodeMetrics() -> Text = get("node-metrics", "/v1/nodes/{node}/metrics", ViewerOfAll, Stream).local();
     /// Returns a replica's own metrics as it serves them.
     GetReplicaMetrics() -> Text =
         get("replica-metrics", "/v1/services/{service}/replicas/{index}/metrics", Viewer, Stream).local();
     /// Lists the targets for the service discovery of Prometheus: `servers`, `nodes` or `services`.
-    ListScrapeTargets() -> ScrapeTargets = get("scrape-targets", "/v1/targets/{kind}", Viewer, Read)
+    ListScrapeTargets() -> ScrapeTargets = get("scrape-targets", "/v1/targets/{kind}", ViewerOfAll, Read)
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
     SendSample(NodeSample) -> SampleOrder =

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::PlanReport;
+use icefield_api::operations::GetCaller;
 use icefield_spec::{Revision, ServiceName, Spec, nearest};
 
 use crate::args::{ClusterArgs, SourceArgs};
@@ -36,7 +37,12 @@ impl Selection {
         // Only packed files can be compared with those in force.
         packages::pack(&mut file, source.folder())?;
         let client = connect::require(cluster)?;
-        let in_force = connect::runtime()?.block_on(client.spec())?.ok_or_else(|| {
+        let runtime = connect::runtime()?;
+        if !runtime.block_on(client.call(GetCaller, [], &()))?.namespaces.is_empty() {
+            return Err(CommandError::new("--only must read the whole spec, and your token is limited to namespaces")
+                .hint("apply your team's own declaration: `icefield apply -d TEAM FILE`"));
+        }
+        let in_force = runtime.block_on(client.spec())?.ok_or_else(|| {
             CommandError::new("nothing is in force yet, so there is nothing to leave as it is").hint("leave out --only")
         })?;
         for name in names {

@@ -112,7 +112,11 @@ fn validate(session: &Session<'_>, root: &str) {
         session.diagnose(Diagnostic::error(message).with_help("start the file with a line like: cluster(\"shop\")"));
     }
     let mut problems = match session.team {
-        Some(team) => team.whole(&declarations.spec).validate(),
+        Some(team) => {
+            // Of the others, a team knows only names and ports.
+            let whole = team.whole(&declarations.spec);
+            whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.declaration))
+        }
         None => declarations.spec.validate(),
     };
     problems.append(of_templates);

@@ -67,15 +67,33 @@ impl Spec {
         let index = ServiceIndex::of(all.keys());
         let of_services = self.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
         let of_jobs = self.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit));
+        let part_of = |name: &ServiceName| self.declared_by.get(name);
         for (user, unit) in of_services.chain(of_jobs) {
-            unit.used_ports = BTreeMap::new();
+            let before = std::mem::take(&mut unit.used_ports);
             for used in &unit.uses {
-                let Ok(service) = index.find(used, user.namespace()) else { continue };
-                if let Some(ports) = all.get(service).filter(|ports| !ports.is_empty()) {
-                    unit.used_ports.insert(used.clone(), ports.clone());
-                }
+                let service = index.find(used, user.namespace()).ok();
+                let current = service.and_then(|service| all.get(service));
+                // One declaration's change must not restart another's replicas, so these stay as they were at the user's last apply.
+                let is_pinned = part_of(user).is_some()
+                    && service.is_none_or(|service| service.namespace().is_some() && part_of(service) != part_of(user));
+                let ports =
+                    if is_pinned { before.get(used).or(current) } else { current.filter(|ports| !ports.is_empty()) };
+                unit.used_ports.extend(ports.map(|ports| (used.clone(), ports.clone())));
             }
         }
+    }
+
+    /// Returns a service that the service or job `user` names, and that is gone or no longer has the ports that `user` was given.
+    pub fn dangling_reference(&self, user: &ServiceName) -> Option<ServiceRef> {
+        let service = self.services.get(user);
+        let unit = service.map(|service| &service.unit).or_else(|| Some(&self.jobs.get(user)?.unit))?;
+        let routed =
+            service.and_then(|service| service.gateway.as_ref()).into_iter().flat_map(|gateway| gateway.services());
+        unit.peers().into_iter().chain(routed.cloned().map(ServiceRef::from)).find(|used| {
+            let Ok(found) = self.find_service(used, user.namespace()) else { return true };
+            let current = self.services[found].unit.fixed_ports();
+            unit.used_ports.get(used).into_iter().flatten().any(|(port, number)| current.get(port) != Some(number))
+        })
     }
 }
 

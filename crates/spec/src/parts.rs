@@ -44,6 +44,10 @@ impl Spec {
         if part.is_none() {
             new.declared_by = std::mem::take(&mut self.declared_by);
             std::mem::swap(&mut self, &mut new);
+        } else {
+            // These are pinned until the team's next apply, which is this one.
+            let services = new.services.values_mut().map(|service| &mut service.unit);
+            services.chain(new.jobs.values_mut().map(|job| &mut job.unit)).for_each(|unit| unit.used_ports.clear());
         }
         self.services.append(&mut new.services);
         self.jobs.append(&mut new.jobs);

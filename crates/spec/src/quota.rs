@@ -1,9 +1,9 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Bytes, Cpu, Name};
+use crate::{Amount, Bytes, Cpu, Name, VolumeSource};
 
 /// The limits of a namespace. Amounts are totals over all placed replicas of its services and jobs. An absent amount
 /// means no limit.
@@ -26,10 +26,27 @@ pub struct Quota {
     /// it, including those of other namespaces.
     #[serde(skip_serializing_if = "is_zero")]
     pub max_priority: i32,
+    /// The space for its packages and images on each server. The default is 20 GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub packages: Option<Bytes>,
+    /// The taints that its deployers may tolerate.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub taints: BTreeSet<String>,
+    /// The network volumes that its deployers may mount.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub volumes: BTreeSet<VolumeSource>,
+    /// True if its deployers may use NixOS modules, and the users, groups and capabilities that nodes allow.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub privileged: bool,
     /// The team whose declarations have brought the namespace into being, if the fleet does not declare it. Its replicas count
     /// towards the limits of that team's namespace. The cluster fills this in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub team: Option<Name>,
+}
+
+impl Quota {
+    /// The default of [`Self::packages`].
+    pub const DEFAULT_PACKAGES: Bytes = Bytes::new(20 << 30);
 }
 
 fn is_zero(value: &i32) -> bool {

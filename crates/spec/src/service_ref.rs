@@ -107,8 +107,9 @@ impl<'a> ServiceIndex<'a> {
     }
 
     /// Finds what `written` stands for, seen from `namespace`. With a namespace in it, it stands for exactly that
-    /// service. Otherwise it is the one of the own namespace, else the one without a namespace, else the only one of
-    /// that name in any other namespace.
+    /// service. Otherwise it is the one of the own namespace, else the one without a namespace. From outside all
+    /// namespaces, it may also be the only one of that name in any. A tenant's short name never leads to another tenant, who could
+    /// otherwise capture it or make it ambiguous.
     ///
     /// # Errors
     /// There is none, or several other namespaces have one.
@@ -122,6 +123,7 @@ impl<'a> ServiceIndex<'a> {
             return Ok(nearest);
         }
         match *candidates {
+            _ if namespace.is_some() => Err(NotFound::Unknown),
             [] => Err(NotFound::Unknown),
             [only] => Ok(only),
             _ => Err(NotFound::Ambiguous(candidates.iter().copied().cloned().collect())),
@@ -143,7 +145,8 @@ mod tests {
         assert_eq!(find("db", Some("other")), Ok("db"));
         assert_eq!(find("db", None), Ok("db"));
         assert_eq!(find("bank/db", Some("shop")), Ok("bank/db"));
-        assert_eq!(find("vault", Some("shop")), Ok("bank/vault"), "the only one");
+        assert_eq!(find("vault", Some("shop")), Err(NotFound::Unknown));
+        assert_eq!(find("vault", None), Ok("bank/vault"), "the only one");
         assert_eq!(find("other/vault", None), Err(NotFound::Unknown));
         assert_eq!(find("web", None), Err(NotFound::Unknown));
         let several = find("api", None).unwrap_err();

@@ -39,7 +39,7 @@ mod volumes;
 pub(crate) use self::syntax::is_label;
 use declared::Declared;
 
-use crate::{Problem, Problems, SCHEMA_VERSION, ServiceIndex, Spec};
+use crate::{DeclarationName, Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec};
 
 impl Spec {
     /// Returns all errors in the spec itself, in the order of its declarations. The fleet's current state does not matter.
@@ -47,6 +47,17 @@ impl Spec {
     /// It takes time and memory in proportion to the spec. Of templates it checks only the references, which the template engine
     /// must have set; see [`Self::unchecked_templates`].
     pub fn validate(&self) -> Problems {
+        self.validate_only(|_| true)
+    }
+
+    /// Validates the spec after a change of one declaration, or of the fleet's if `part` is `None`. The other declarations of teams
+    /// were valid when they were applied. Their references may dangle now, which must not block this change.
+    pub fn validate_change_of(&self, part: Option<&DeclarationName>) -> Problems {
+        self.validate_only(|name| self.declared_by.get(name).is_none_or(|owner| Some(owner) == part))
+    }
+
+    /// Validates the spec as a whole, and those of its services, jobs and log sinks that `is_checked` selects.
+    pub fn validate_only(&self, is_checked: impl Fn(&ServiceName) -> bool) -> Problems {
         let mut check = Check {
             spec: self,
             declared: Declared::default(),
@@ -58,7 +69,7 @@ impl Spec {
         check.sizes();
         if check.problems.is_empty() {
             check.declared = Declared::of(self, &check.services);
-            check.spec();
+            check.spec(&is_checked);
         }
         check.problems
     }
@@ -91,7 +102,7 @@ impl<'a> Check<'a> {
         self.problems.add(Problem::new(path, message))
     }
 
-    fn spec(&mut self) {
+    fn spec(&mut self, is_checked: &dyn Fn(&ServiceName) -> bool) {
         let spec = self.spec;
         if spec.schema != SCHEMA_VERSION {
             self.report(
@@ -114,13 +125,16 @@ impl<'a> Check<'a> {
         self.machines();
         spec.namespaces.iter().for_each(|(name, quota)| self.namespace(name, quota));
         self.policy(&spec.policy);
-        spec.services.iter().for_each(|(name, service)| self.service(name, service));
-        spec.jobs.iter().for_each(|(name, job)| self.job(name, job));
+        spec.services
+            .iter()
+            .filter(|(name, _)| is_checked(name))
+            .for_each(|(name, service)| self.service(name, service));
+        spec.jobs.iter().filter(|(name, _)| is_checked(name)).for_each(|(name, job)| self.job(name, job));
         for (name, _) in spec.jobs.iter().filter(|(_, job)| job.unit.run.is_proxy()) {
             self.report(format!("jobs.{name}.run"), "a proxy cannot be a job");
         }
         self.mesh();
-        self.log_sinks();
+        self.log_sinks(is_checked);
         self.telemetry();
         self.affinity_cycles();
         self.dependency_cycles();

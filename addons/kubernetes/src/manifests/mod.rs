@@ -243,7 +243,18 @@ impl Compiler<'_> {
 
     fn namespace(&mut self, own: Option<&str>, quota: &Quota) {
         // Validation has checked priorities against their limit.
-        let Quota { replicas, cpu, memory, resources, max_priority: _, team: _ } = quota;
+        let Quota {
+            replicas,
+            cpu,
+            memory,
+            resources,
+            max_priority: _,
+            team: _,
+            packages: _,
+            taints: _,
+            volumes: _,
+            privileged: _,
+        } = quota;
         let name = self.options.namespace_for(own);
         self.findings.about(own.unwrap_or_default());
         if name.len() > Name::MAX_LEN {

@@ -1,7 +1,10 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::path::Path;
 use std::sync::PoisonError;
 use std::time::Duration;
+
+use icefield_fs::untrusted::remove_tree;
 
 use super::{LARGEST_PACKAGE, Packages, RESERVE, info};
 use crate::compression::Compression;
@@ -42,15 +45,33 @@ impl Packages {
     /// # Errors
     /// The package is too large or damaged, or cannot be stored.
     pub fn receive(&self, path: &StorePath, size: u64, at: u64, part: &[u8]) -> Result<u64, ReceiveError> {
+        if self.renew(path.hash())? { Ok(size) } else { self.receive_from("", path, size, at, part) }
+    }
+
+    /// Like [`Self::receive`], but returns `size` only once this sender has sent the whole package, even if it is here already.
+    /// `sender` becomes a part of a file name.
+    ///
+    /// # Errors
+    /// The package is too large or damaged, or cannot be stored.
+    pub fn receive_from(
+        &self,
+        sender: &str,
+        path: &StorePath,
+        size: u64,
+        at: u64,
+        part: &[u8],
+    ) -> Result<u64, ReceiveError> {
         let _alone = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.renew(path.hash())? {
-            return Ok(size);
-        }
         if size > LARGEST_PACKAGE {
             return Err(ReceiveError::TooLarge(LARGEST_PACKAGE));
         }
-        let name = self.folder.incoming(&format!("{path}{ENDING}"));
+        let name = self.folder.incoming(&format!("{path}{sender}{ENDING}"));
         let here = fs::metadata(&name).map_or(0, |file| file.len());
+        if here >= size {
+            // These bytes were never verified, so they must not pass for the package.
+            remove_tree(&name)?;
+            return Err(ReceiveError::TooLarge(size));
+        }
         if at != here || part.is_empty() {
             return Ok(here);
         }
@@ -70,7 +91,7 @@ impl Packages {
             return Err(error.into());
         }
         if after == size
-            && let Err(error) = self.complete(path, &file)
+            && let Err(error) = self.complete(path, &file, &name)
         {
             fs::remove_file(&name)?;
             return Err(error);
@@ -79,7 +100,7 @@ impl Packages {
     }
 
     /// Checks a package that has arrived, and moves it to its place.
-    fn complete(&self, path: &StorePath, file: &File) -> Result<(), ReceiveError> {
+    fn complete(&self, path: &StorePath, file: &File, name: &Path) -> Result<(), ReceiveError> {
         let hashes = check_file(file, &Compression::None, LARGEST_PACKAGE);
         let hashes = hashes.map_err(|error| match error.raw_os_error() {
             Some(_) => ReceiveError::Io(error),
@@ -89,8 +110,10 @@ impl Packages {
         if info.path != *path {
             return Err(ReceiveError::Damaged(format!("it is {}", info.path)));
         }
+        if self.renew(path.hash())? {
+            return Ok(fs::remove_file(name)?);
+        }
         file.sync_all()?;
-        let nar = self.folder.incoming(&format!("{path}{ENDING}"));
-        Ok(self.folder.publish(&info, Some(nar), None, &|_| true)?.map_err(io::Error::other)?)
+        Ok(self.folder.publish(&info, Some(name.to_owned()), None, &|_| true)?.map_err(io::Error::other)?)
     }
 }

@@ -7,12 +7,15 @@ mod caller;
 mod competition;
 mod namespaces;
 mod overreach;
+mod scope;
 mod secret_reads;
 mod throttle;
 
 pub use allows::{Denied, allows};
 pub use caller::{Caller, Credentials, Peer};
 pub use namespaces::changes_outside;
-pub use overreach::check_overreach;
+pub use overreach::{check_overreach, check_session};
+pub use scope::Scope;
+pub(crate) use scope::namespace_in;
 pub use secret_reads::{NewSecretRead, SecretReads};
 pub use throttle::RefusalThrottle;

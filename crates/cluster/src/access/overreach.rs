@@ -1,7 +1,7 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{ErrorBody, ErrorCode};
-use icefield_spec::{Name, Rules, Run, ServiceName, Spec, Unit};
+use icefield_spec::{Bytes, Name, Quota, Rules, Run, Service, ServiceName, Spec, Unit, Volume};
 
 use crate::State;
 
@@ -22,8 +22,27 @@ pub fn check_overreach(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details })
 }
 
+/// Refuses a deployer of `namespaces` a session with a privileged service or job, unless the deployer could have declared it.
+///
+/// # Errors
+/// The response to send.
+pub fn check_session(state: &State, name: &ServiceName, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
+    let quota = name.namespace().and_then(|own| state.spec.as_ref()?.namespaces.get(own));
+    if namespaces.is_empty() || quota.is_some_and(|quota| quota.privileged) {
+        return Ok(());
+    }
+    // The agent may still run the revision before the placed one.
+    let of_service = state.services.get(name).into_iter().flat_map(|record| record.units.values());
+    let of_job = state.jobs.get(name).into_iter().flat_map(|record| record.units.values());
+    if of_service.chain(of_job).all(|planned| planned.unit.privileges().is_empty()) {
+        return Ok(());
+    }
+    let message = format!("a revision of {name} has privileges, so a session needs namespace(privileged = True)");
+    Err(ErrorBody::new(ErrorCode::Forbidden, message))
+}
+
 /// Lists what a deployer of `namespaces` declares in their own services and jobs though it would affect others: far too
-/// many replicas, NixOS modules, and rules that keep away services of other namespaces. One line each, empty if there
+/// many replicas, privileges without a grant, and rules that keep away services of other namespaces. One line each, empty if there
 /// is nothing.
 ///
 /// The spec in force was checked when it was applied, so the parts that it already has are allowed.
@@ -40,9 +59,11 @@ fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<St
         ("job", name, (&job.rules, &job.unit), before.map(|before| (&before.rules, &before.unit)))
     });
     let mut found: Vec<String> = namespaces.iter().filter_map(|own| too_many_replicas(before, after, own)).collect();
+    found.extend(excessive_totals(after, &is_own));
     for (kind, name, (rules, unit), before) in services.chain(jobs) {
-        if is_new_for_systemd(unit, before.map(|(_, unit)| unit)) {
-            found.push(format!("{kind} {name} has NixOS modules (nixos), and systemd does as root what those say"));
+        if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {
+            let quota = name.namespace().and_then(|own| after.namespaces.get(own)).cloned().unwrap_or_default();
+            found.extend(missing_grants(&quota, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")));
         }
         let before = before.map(|(rules, _)| rules);
         let kept_away = newly_kept_away(rules, before).map(|other| (other, "keep away", "keep_from"));
@@ -80,14 +101,57 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
         .then(|| format!("namespace {namespace} would have {wanted} replicas, and at most {most} may be declared"))
 }
 
-/// True if `unit` has NixOS modules and differs from `before` in more than the fields that the cluster itself writes:
-/// the versions of secrets and the used ports.
-fn is_new_for_systemd(unit: &Unit, before: Option<&Unit>) -> bool {
-    let is_same = |before: &Unit| {
-        let Unit { secrets, used_ports, .. } = unit.clone();
-        Unit { secrets, used_ports, ..before.clone() } == *unit
-    };
-    matches!(unit.run, Run::Nixos { .. }) && !before.is_some_and(is_same)
+/// Returns a complaint if a tenant takes much of a limit that validation sets for all tenants together.
+fn excessive_totals(spec: &Spec, is_own: &dyn Fn(&Option<Name>) -> bool) -> Option<String> {
+    const MAX_USED_PORTS: usize = 20_000;
+    const MAX_AMOUNT: u64 = 1 << 53;
+    let replicas = |service: &Service| if service.daemon { spec.node_count() } else { service.most_replicas().into() };
+    let services = spec.services.values().map(|service| (&service.namespace, &service.unit, replicas(service)));
+    let jobs = spec.jobs.values().map(|job| (&job.namespace, &job.unit, 1));
+    let mut used_ports = 0;
+    let mut total = 0_u64;
+    for (_, unit, replicas) in services.chain(jobs).filter(|(namespace, ..)| is_own(namespace)) {
+        used_ports += unit.used_ports.values().map(BTreeMap::len).sum::<usize>();
+        let sizes = unit.volumes.values().filter_map(|volume| volume.size).chain([unit.memory]).map(Bytes::get);
+        let amounts = sizes.chain(unit.resources.values().map(|amount| amount.get())).chain([unit.cpu.millis()]);
+        total = amounts.fold(total, |total, amount| total.saturating_add(amount.saturating_mul(replicas.max(1))));
+    }
+    if used_ports > MAX_USED_PORTS {
+        return Some(format!(
+            "your services and jobs use {used_ports} fixed ports of services; the limit is {MAX_USED_PORTS}"
+        ));
+    }
+    (total > MAX_AMOUNT).then(|| "your services and jobs ask for far more resources than any fleet has".into())
+}
+
+/// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
+fn is_same_unit(before: &Unit, unit: &Unit) -> bool {
+    Unit { secrets: unit.secrets.clone(), used_ports: unit.used_ports.clone(), ..before.clone() } == *unit
+}
+
+/// Lists what a service or job asks for, and operators have not granted to its namespace.
+fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
+    let mut missing = Vec::new();
+    if let Some(privilege) = unit.privileges().first()
+        && !quota.privileged
+    {
+        let what =
+            if matches!(unit.run, Run::Nixos { .. }) { "NixOS modules".into() } else { format!("the {privilege}") };
+        missing.push(format!("has {what}, which needs namespace(privileged = True)"));
+    }
+    for taint in rules.tolerate.iter().filter(|taint| !quota.taints.contains(*taint)) {
+        missing.push(format!("tolerates a taint, which needs namespace(taints = [{taint:?}])"));
+    }
+    for (key, Volume { source, size }) in &unit.volumes {
+        // The agent mounts it as root, with the node's credentials.
+        if !source.is_host() && !quota.volumes.contains(source) {
+            missing.push(format!("mounts {}, which needs the same entry in namespace(volumes = […])", source.device()));
+        }
+        if source.is_host() && size.is_none() && quota.resources.contains_key("disk") {
+            missing.push(format!("must give its volume {key} a size, because its namespace has a limit on disk"));
+        }
+    }
+    missing
 }
 
 /// Returns the services that `rules` keep away (`keep_from`) and that the same rules did not keep away before.
@@ -104,7 +168,7 @@ fn newly_attracted<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iter
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Affinity, Quota, SecretVersion};
+    use icefield_spec::{Affinity, SecretVersion};
 
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
@@ -159,7 +223,7 @@ mod tests {
         let found = |before: &Spec, after: &Spec| overreach(&Sample::with(&["n1"], before).state, after, &shop);
         assert_eq!(
             found(&declared(&[]), &with_modules),
-            ["service shop/web has NixOS modules (nixos), and systemd does as root what those say"]
+            ["service shop/web has NixOS modules, which needs namespace(privileged = True)"]
         );
         let mut next = with_modules.clone();
         next.services.get_mut("shop/web").unwrap().replicas = 2;
@@ -183,5 +247,23 @@ mod tests {
         let reported = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
         assert_eq!(found(2, 1_000_000), [reported]);
         assert_eq!(found(2_000, 1_000), [""; 0], "fewer than before are let through");
+    }
+
+    #[test]
+    fn a_tenant_cannot_use_up_the_totals_that_all_share() {
+        let sample = Sample::with(&["n1"], &declared(&[]));
+        let greedy: [fn(&mut Unit); 2] = [
+            |unit| unit.memory = Bytes::new(1 << 62),
+            |unit| {
+                unit.used_ports =
+                    [(name("log"), (1..30_000).map(|port| (name(&format!("p{port}")), port)).collect())].into()
+            },
+        ];
+        for change in greedy {
+            let mut spec = declared(&[]);
+            change(&mut spec.services.get_mut("shop/web").unwrap().unit);
+            assert_eq!(overreach(&sample.state, &spec, &[name("shop")].into()).len(), 1);
+            assert_eq!(overreach(&sample.state, &spec, &[name("bank")].into()), [""; 0]);
+        }
     }
 }

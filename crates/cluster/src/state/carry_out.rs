@@ -103,7 +103,7 @@ impl State {
         let last = self.last_event;
         let applied = self.carry_out(version, command);
         if let Applied::Done(_) = applied {
-            self.sign_events(last, &author.who);
+            self.sign_events(last, author);
             if let Some(service) = scaled {
                 self.scales.sign(&service, &author.who);
             }

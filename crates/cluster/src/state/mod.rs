@@ -90,7 +90,7 @@ pub use job_step::JobStep;
 pub use lease::FormerLease;
 pub use node_record::NodeRecord;
 pub use notified::Notified;
-pub use packages::packages_of;
+pub use packages::{package_uses, packages_of};
 pub use past_specs::KeptSpecs;
 pub use placed::{Decision, Placed};
 pub use rebalance::Rebalance;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_spec::{Spec, StorePath, Unit};
+use icefield_spec::{ServiceName, Spec, StorePath, Unit};
 
 use super::State;
 
@@ -10,27 +10,38 @@ impl State {
     /// Returns the packages that a node may need: those of the spec in force, of kept specs, and of the revisions that services and
     /// jobs can go back to. The objects of repositories are packages, too.
     pub fn packages(&self) -> BTreeSet<&StorePath> {
-        let specs = self.spec.as_deref().into_iter().chain(self.kept_specs.specs()).chain(self.releases.specs());
-        let services = self.services.values().flat_map(|record| record.units.values());
-        let jobs = self.jobs.values().flat_map(|record| record.units.values());
-        let past = services.chain(jobs).map(|planned| &*planned.unit);
         let packs = self.repositories.values().flat_map(|repository| &repository.packs).map(|pack| &pack.path);
-        specs.flat_map(units).chain(past).flat_map(packages).chain(packs).collect()
+        self.used_packages().map(|(_, path)| path).chain(packs).collect()
+    }
+
+    /// Returns the packages of current and kept revisions, each with the service or job that uses it. Some occur several times.
+    pub fn used_packages(&self) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
+        let specs = self.spec.as_deref().into_iter().chain(self.kept_specs.specs()).chain(self.releases.specs());
+        let services = self.services.iter().map(|(name, record)| (name, &record.units));
+        let jobs = self.jobs.iter().map(|(name, record)| (name, &record.units));
+        let past =
+            services.chain(jobs).flat_map(|(name, units)| units.values().map(move |planned| (name, &*planned.unit)));
+        specs.flat_map(units).chain(past).flat_map(packages)
     }
 }
 
 /// Returns the packages that a spec names.
 pub fn packages_of(spec: &Spec) -> BTreeSet<&StorePath> {
-    units(spec).flat_map(packages).collect()
+    package_uses(spec).map(|(_, path)| path).collect()
 }
 
-fn units(spec: &Spec) -> impl Iterator<Item = &Unit> {
-    let services = spec.services.values().map(|service| &service.unit);
-    services.chain(spec.jobs.values().map(|job| &job.unit))
+/// Returns the packages of a spec, each with the service or job that uses it.
+pub fn package_uses(spec: &Spec) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
+    units(spec).flat_map(packages)
 }
 
-fn packages(unit: &Unit) -> impl Iterator<Item = &StorePath> {
-    unit.run.paths().filter(|path| path.is_package())
+fn units(spec: &Spec) -> impl Iterator<Item = (&ServiceName, &Unit)> {
+    let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
+    services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)))
+}
+
+fn packages<'a>((name, unit): (&'a ServiceName, &'a Unit)) -> impl Iterator<Item = (&'a ServiceName, &'a StorePath)> {
+    unit.run.paths().filter(|path| path.is_package()).map(move |path| (name, path))
 }
 
 #[cfg(test)]

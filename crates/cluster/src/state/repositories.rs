@@ -104,7 +104,12 @@ impl State {
         let (commit, variables) =
             before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
         let declaration = Declaration { name: declaration, commit, variables, withdraws: true };
-        whole.validate().is_empty().then_some(Command::Declare { at, declaration, spec, expect: None })
+        whole.validate_change_of(Some(&declaration.name)).is_empty().then_some(Command::Declare {
+            at,
+            declaration,
+            spec,
+            expect: None,
+        })
     }
 
     /// Refuses one more repository of the user `by`.

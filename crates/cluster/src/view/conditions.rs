@@ -8,7 +8,7 @@ use icefield_api::{
     ServiceStatus, Status, Trouble, TroubleKind, runaway_words,
 };
 use icefield_pki::Identity;
-use icefield_spec::{Millis, Timestamp};
+use icefield_spec::{Millis, Spec, Timestamp};
 
 use crate::State;
 use crate::count::count;
@@ -50,6 +50,7 @@ pub(super) fn recorded_conditions(
     for base in &status.bases {
         all.extend(failed_rollout("base", base.name.as_str(), base.rollout.state, &base.rollout.message));
     }
+    all.extend(state.spec.iter().flat_map(|spec| dangling_references(spec)));
     all.extend(status.jobs.iter().filter_map(failed_job));
     all.extend(status.jobs.iter().filter_map(|job| overdue_job(job, now)));
     all
@@ -164,12 +165,22 @@ fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {
     Some(Condition::new(ConditionKind::LogSinkFailing, Ticket, format!("node/{}", node.name), message))
 }
 
+fn dangling_references(spec: &Spec) -> impl Iterator<Item = Condition> {
+    spec.declared_by.iter().filter_map(|(user, declaration)| {
+        let used = spec.dangling_reference(user)?;
+        let object = if spec.jobs.contains_key(user) { "job" } else { "service" };
+        let message = format!("{user} uses {used}, which was removed or has changed its ports");
+        let condition = Condition::new(ConditionKind::DanglingReference, Ticket, format!("{object}/{user}"), message);
+        Some(condition.hint(format!("update the declaration {declaration}, and apply it again")))
+    })
+}
+
 fn oversized_volumes(state: &State, seen: &Observations) -> impl Iterator<Item = Condition> {
     state.placed.placement().iter().filter_map(|(replica, assignment)| {
         let node = &assignment.node;
         let key = seen.report(node.as_str(), &replica)?.oversized_volume.as_ref()?;
         let message = format!(
-            "the volume {key:?} of {replica} exceeds its size, so it cannot run while the disk of {node} is low"
+            "the volume {key:?} of {replica} exceeds its size, so the replica is stopped if the disk of {node} runs low"
         );
         let condition = Condition::new(ConditionKind::VolumeSizeExceeded, Ticket, format!("volume/{replica}"), message);
         Some(condition.hint("delete data, or raise its size"))

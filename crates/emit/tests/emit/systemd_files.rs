@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::common::unit_words::split;
-use crate::common::{emit, emitted, expected, name, one, plans, shop};
+use crate::common::{emit, emitted, expected, name, one, plans, plans_of_one, shop};
 use icefield_emit::{EmitError, Target, Tree};
 use icefield_lab::require;
 use icefield_spec::{Run, Volume, VolumeSource};
@@ -110,7 +110,7 @@ proptest! {
         };
         let settings = |value: &str| {
             let spec = declare(value);
-            let tree = emit(Target::Systemd, &spec, &plans(&spec)).ok()?;
+            let tree = emit(Target::Systemd, &spec, &plans_of_one(&spec)).ok()?;
             let text = unit(&tree, "n", "icefield-s@0").replace("\\\n", " ");
             Some(text.split(['\n', '\r']).map(|line| line.split('=').next().map(str::to_owned)).collect::<Vec<_>>())
         };

@@ -30,6 +30,9 @@ pub(crate) fn split(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), S
 /// # Errors
 /// Several namespaces have one; the error lists them.
 pub(crate) async fn full_name(client: &Client, written: &ServiceName) -> Result<ServiceName, CommandError> {
+    if written.namespace().is_some() {
+        return Ok(written.clone());
+    }
     let is_unknown =
         |error: &ClientError| matches!(error, ClientError::Refused(body) if body.code == ErrorCode::NotFound);
     match client.rollouts(written).await {

@@ -1,9 +1,11 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Quota, Service};
+use icefield_spec::{Quota, Service, VolumeSource};
 
 use super::resource::resources;
 use super::{Function, Outcome};
+use crate::arg::Arg;
+use crate::component::Component;
 use crate::declarations::Declared;
 use crate::docs::{FunctionDoc, optional, positional};
 
@@ -24,6 +26,20 @@ pub(crate) static NAMESPACE: Function = Function {
                 "0",
                 "The highest priority that a service or job of it may have; from -1000 to 1000.",
             ),
+            optional(
+                "packages",
+                "\"5GiB\"",
+                "None",
+                "The space for its packages and images on each server; 20 GiB by default.",
+            ),
+            optional("taints", "[\"bank\"]", "[]", "The taints that its deployers may tolerate."),
+            optional("volumes", "[rbd(\"shop\", \"db\")]", "[]", "The network volumes that its deployers may mount."),
+            optional(
+                "privileged",
+                "True",
+                "False",
+                "Lets its deployers use nixos(), and the users, groups and capabilities that nodes allow.",
+            ),
         ],
         example: "namespace(\"team-a\", replicas = 100, cpu = 20, memory = \"40GiB\")",
     },
@@ -36,9 +52,20 @@ pub(crate) static NAMESPACE: Function = Function {
             memory: call.field("memory", |arg| arg.bytes()),
             resources: call.field_or("resources", BTreeMap::new(), resources),
             max_priority: call.field_or("max_priority", 0, |arg| arg.whole(least.into(), most.into())),
+            packages: call.field("packages", |arg| arg.bytes()),
+            taints: call.field("taints", |arg| arg.items(|item| item.text())).into_iter().flatten().collect(),
+            volumes: call.field("volumes", |arg| arg.items(network_volume)).into_iter().flatten().collect(),
+            privileged: call.field_or("privileged", false, |arg| arg.flag()),
             team: None,
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Namespace(quota));
         Outcome::Nothing
     },
 };
+
+fn network_volume(arg: &Arg<'_, '_>) -> Option<VolumeSource> {
+    arg.component("made by nfs() or rbd()", |component| match component {
+        Component::Volume(volume, _) if !volume.source.is_host() => Some(volume.source),
+        _ => None,
+    })
+}

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::app::App;
 use super::failure::Failure;
-use super::names::named;
+use super::names::readable;
 use super::rollouts::absent;
 use super::sender::Sender;
 use super::watch::query;
@@ -25,7 +25,7 @@ struct ReplayQuery {
 
 async fn declared(app: &App, sender: &Sender, written: &str) -> Result<(ServiceName, Service), Failure> {
     let state = app.state().await?;
-    let name = named(&state, written, &sender.author.namespaces)?;
+    let name = readable(&state, written, sender)?;
     let service = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).ok_or_else(|| absent(&name))?;
     if service.daemon {
         let message = format!("{name} is a daemon, which has one replica on every node that fits");

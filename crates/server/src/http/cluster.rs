@@ -10,11 +10,12 @@ use super::app::App;
 use super::blocking::blocking;
 use super::failure::Failure;
 use super::reading::{Answer, Encoded, Read};
+use super::sender::Sender;
 use super::watch::{self, IndexSource, Watch};
 use super::write::JsonWrite;
 
 /// Returns the status of the cluster.
-pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Encoded<Status>, Failure> {
+pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Status>, Failure> {
     let watch: Watch = watch::query(&uri)?;
     Read::new(&app, watch.stale).await?;
     let index = || async {
@@ -37,6 +38,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Enco
     let mut status = app.look_at_copy(Arc::clone(&read.state), look).await?.ok_or_else(Failure::not_leader)?;
     blocking(move || {
         let _turn = turn;
+        sender.scope(&read.state).restrict_status(&mut status);
         for service in &mut status.services {
             let declared = read.state.spec.as_ref().and_then(|spec| spec.services.get(&service.name));
             service.size =
@@ -48,12 +50,15 @@ pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Enco
 }
 
 /// Returns the events, oldest first.
-pub(crate) async fn events(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Events>, Failure> {
+pub(crate) async fn events(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Events>, Failure> {
     let watch: Watch = watch::query(&uri)?;
     Read::new(&app, watch.stale).await?;
-    watch.until(&app, IndexSource::State, || async { Ok(app.group.state().await.last_event) }).await?;
+    watch
+        .until(&app, IndexSource::State, || async { Ok(sender.scope(&*app.group.state().await).last_event()) })
+        .await?;
     let read = Read::after_wait(&app, watch.stale).await;
-    let events = read.state.events_after(watch.after().unwrap_or(0)).into_iter().map(Event::from).collect();
+    let events = read.state.events_after(watch.after().unwrap_or(0)).into_iter();
+    let events = events.filter(|event| sender.scope(&read.state).has_event(event)).map(Event::from).collect();
     Ok(read.answer(Events { schema: SCHEMA, events, stale: read.stale }))
 }
 

@@ -13,6 +13,7 @@ use icefield_spec::{DeclarationName, Name, Spec};
 use super::app::App;
 use super::failure::Failure;
 use super::reading::{Answer, Read};
+use super::sender::Sender;
 use super::specs::{checked, invalid};
 
 /// The most names that a refusal lists.
@@ -21,10 +22,12 @@ const LISTED: usize = 20;
 /// Returns the releases of a declaration.
 pub(crate) async fn releases(
     State(app): State<Arc<App>>,
+    sender: Sender,
     Path(name): Path<String>,
     uri: Uri,
 ) -> Result<Answer<Releases>, Failure> {
     let name: DeclarationName = name.parse().map_err(|error| Failure::invalid(format!("{error}")))?;
+    sender.author.check_team(Some(name.team())).map_err(Refusal::from)?;
     let read = Read::of(&app, &uri).await?;
     let releases = read.state.releases.of(&name).to_vec();
     Ok(read.answer(Releases { schema: SCHEMA, releases }))
@@ -44,7 +47,7 @@ pub(super) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failu
         // their teams can remove at any time.
         let mut own = spec.into_part(None);
         invalid(&app.templates.check(&mut own))?;
-        request.spec = checked(own)?;
+        request.spec = checked(own, None)?;
         return Ok(());
     };
     check_team_part(declaration, &spec)?;
@@ -110,7 +113,7 @@ pub(super) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<
                        `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    checked(state.with_part(request.part(), request.spec.clone()).map_err(Refusal::from)?)
+    checked(state.with_part(request.part(), request.spec.clone()).map_err(Refusal::from)?, request.part())
 }
 
 /// Refuses a declaration of another team, one in another team's namespace, and one too many.

@@ -144,21 +144,32 @@ pub(crate) fn repeat_mark(from: &HeaderMap, answer: &mut HeaderMap) {
     }
 }
 
-/// Marks the refusal of a request that its sender may not make, with the reason.
+/// Marks a response for the audit log, with the reason.
 #[derive(Debug, Clone)]
-pub(crate) struct Forbidden(pub(crate) String);
+pub(crate) enum Rejection {
+    /// The sender may not make the request.
+    Forbidden(String),
+    /// The request's content is invalid.
+    Invalid(String),
+}
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let forbidden = (self.body.code == ErrorCode::Forbidden).then(|| Forbidden(self.body.message.clone()));
+        let rejection = match self.body.code {
+            ErrorCode::Forbidden => Some(Rejection::Forbidden(self.body.message.clone())),
+            ErrorCode::InvalidSpec | ErrorCode::TooLarge => Some(Rejection::Invalid(self.body.message.clone())),
+            // The message may quote the body, and that may be a secret.
+            ErrorCode::Invalid => Some(Rejection::Invalid("the request is malformed".into())),
+            _ => None,
+        };
         let status = StatusCode::from_u16(self.body.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let overloaded = self.body.code == ErrorCode::Overloaded;
         let mut response = (status, Json(self.body)).into_response();
         if let Some(retry) = self.retry {
             response.headers_mut().insert(RETRY, retry);
         }
-        if let Some(forbidden) = forbidden {
-            response.extensions_mut().insert(forbidden);
+        if let Some(rejection) = rejection {
+            response.extensions_mut().insert(rejection);
         }
         if overloaded {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(limits::RETRY_AFTER));

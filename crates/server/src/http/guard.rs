@@ -15,7 +15,7 @@ use icefield_pki::Identity;
 use super::admission::BodyBudget;
 use super::app::App;
 use super::dispatch::dispatch;
-use super::failure::{Failure, Forbidden};
+use super::failure::{Failure, Rejection};
 use super::handler::Route;
 use super::headers::{FORWARDED, PEER};
 use super::long_request::LongRequest;
@@ -64,15 +64,18 @@ pub(super) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Re
             // logged too, also where a plan meets them first.
             let is_audited =
                 operation.is_write || matches!(operation.kind, RequestKind::Session | RequestKind::Compute);
-            let author = is_audited.then(|| sender.author.clone());
+            let is_user = matches!(sender.caller, Caller::User { .. });
+            let author = (is_audited || is_user).then(|| sender.author.clone());
             parts.extensions.insert(sender);
             let answer = route.run(app, Request::from_parts(parts, body));
             let answer = match long_request {
                 Some(long_request) => Box::pin(long_request.answer(answer)).await,
                 None => answer.await,
             };
-            if let (Some(author), Some(Forbidden(message))) = (author, answer.extensions().get()) {
-                audit_refusal(app, message, author);
+            match author.zip(answer.extensions().get()) {
+                Some((author, rejection @ Rejection::Forbidden(_))) => audit_refusal(app, rejection, author),
+                Some((author, rejection)) if is_audited && is_user => audit_refusal(app, rejection, author),
+                _ => {}
             }
             answer
         }
@@ -121,7 +124,7 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     }
     verdict.map_err(|refusal| {
         let (denied, author) = *refusal;
-        audit_refusal(app, &denied.message, author);
+        audit_refusal(app, &Rejection::Forbidden(denied.message.clone()), author);
         denied.into()
     })
 }
@@ -156,9 +159,14 @@ fn who(caller: &Caller, presented: &Credentials) -> String {
 }
 
 /// Writes a refusal into the audit log, unless there have been too many lately.
-fn audit_refusal(app: &Arc<App>, message: &str, author: Author) {
+fn audit_refusal(app: &Arc<App>, rejection: &Rejection, author: Author) {
+    // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
+    let (message, budget) = match rejection {
+        Rejection::Forbidden(message) => (message, author.who.clone()),
+        Rejection::Invalid(message) => (message, format!("{}, invalid input", author.who)),
+    };
     let mut throttle = app.throttle.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(held_back) = throttle.admit(&author.who, &author.operation, author.at) else { return };
+    let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };
     let more = match held_back {
         0 => String::new(),
         more => format!(" ({more} refusals like this one were not written down before it)"),

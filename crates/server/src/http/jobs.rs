@@ -9,16 +9,17 @@ use icefield_cluster::{Command, view};
 
 use super::app::App;
 use super::failure::Failure;
-use super::names::named;
+use super::names::{named, readable};
 use super::reading::{Answer, Read};
 use super::sender::Sender;
 use super::write::{JsonWrite, Write};
 
 /// Returns the jobs, with the outcomes of their last runs.
-pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Jobs>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Jobs>, Failure> {
     let read = Read::of(&app, &uri).await?;
     let jobs = app.leading.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
-    let jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
+    let mut jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
+    jobs.retain(|job| sender.scope(&read.state).has(&job.name));
     Ok(read.answer(Jobs { schema: SCHEMA, jobs, stale: read.stale }))
 }
 
@@ -30,7 +31,7 @@ pub(crate) async fn one(
     uri: Uri,
 ) -> Result<Answer<JobHistory>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let job = named(&read.state, &job, &sender.author.namespaces)?;
+    let job = readable(&read.state, &job, &sender)?;
     let history = view::job_history(&read.state, &job);
     let history = history.ok_or_else(|| Failure::not_found(format!("there is no job {job}")))?;
     Ok(read.answer(JobHistory { stale: read.stale, ..history }))

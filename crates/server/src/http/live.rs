@@ -15,7 +15,7 @@ use icefield_api::{
     CallerStatus, ErrorCode, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas,
     NodeStatus, ReplicaState, Role, RolloutState, ServiceDetail, ServiceStatus, Status,
 };
-use icefield_cluster::access::Caller;
+use icefield_cluster::access::{Caller, Scope};
 use icefield_cluster::view;
 use icefield_spec::Name;
 use tokio::sync::Mutex;
@@ -25,7 +25,7 @@ use super::app::App;
 use super::blocking::blocking;
 use super::body::JsonBody;
 use super::failure::Failure;
-use super::names::named;
+use super::names::readable;
 use super::sender::Sender;
 use crate::monitoring::Latest;
 
@@ -113,8 +113,14 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
         (service.name.clone(), Some(live))
     };
     let (nodes, services) = (status.nodes.iter().map(node).collect(), status.services.iter().map(service).collect());
-    let conditions = status.conditions.into_iter().take(100).collect();
-    LiveUpdate { cluster: status.cluster, servers: status.servers, conditions, last_event, nodes, services }
+    LiveUpdate {
+        cluster: status.cluster,
+        servers: status.servers,
+        conditions: status.conditions,
+        last_event,
+        nodes,
+        services,
+    }
 }
 
 fn changed<K: Ord + Clone, V: PartialEq + Clone>(
@@ -130,31 +136,45 @@ fn changed<K: Ord + Clone, V: PartialEq + Clone>(
 }
 
 /// Returns the server-sent event that leads from one view to the next.
-fn event(before: Option<&LiveUpdate>, after: &LiveUpdate) -> String {
-    let update = before.map(|before| LiveUpdate {
-        nodes: changed(&before.nodes, &after.nodes),
-        services: changed(&before.services, &after.services),
+fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> String {
+    const MAX_CONDITIONS: usize = 100;
+    let mut services =
+        before.map_or_else(|| after.services.clone(), |before| changed(&before.services, &after.services));
+    services.retain(|name, _| scope.has(name));
+    let update = LiveUpdate {
+        nodes: before.map_or_else(|| after.nodes.clone(), |before| changed(&before.nodes, &after.nodes)),
+        services,
         cluster: after.cluster.clone(),
         servers: after.servers.clone(),
-        conditions: after.conditions.clone(),
-        last_event: after.last_event,
-    });
-    format!("data: {}\n\n", serde_json::to_string(update.as_ref().unwrap_or(after)).unwrap_or_default())
+        conditions: after
+            .conditions
+            .iter()
+            .filter(|one| scope.has_condition(one))
+            .take(MAX_CONDITIONS)
+            .cloned()
+            .collect(),
+        last_event: after.last_event.min(scope.last_event()),
+    };
+    format!("data: {}\n\n", serde_json::to_string(&update).unwrap_or_default())
 }
 
 /// Follows the cluster until this server no longer leads. Nothing is queued: a viewer that is slow gets larger steps.
-pub(crate) async fn follow(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Result<Response, Failure> {
     app.state().await?;
     let events = unfold(None, move |sent: Option<Arc<LiveUpdate>>| {
         let app = Arc::clone(&app);
+        let sender = sender.clone();
         async move {
             let start = Instant::now();
             while !*app.ends.borrow() {
                 let newest = app.live.newest(&app).await.ok()?;
                 if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &newest)) {
-                    return blocking(move || (Ok::<_, Infallible>(event(sent.as_deref(), &newest)), Some(newest)))
-                        .await
-                        .ok();
+                    let state = app.group.state().await;
+                    return blocking(move || {
+                        (Ok::<_, Infallible>(event(sender.scope(&state), sent.as_deref(), &newest)), Some(newest))
+                    })
+                    .await
+                    .ok();
                 }
                 if start.elapsed() > SILENCE {
                     // A leader that is cut off would go on showing a cluster that it no longer knows.
@@ -176,7 +196,7 @@ pub(crate) async fn service(
     sender: Sender,
 ) -> Result<Json<ServiceDetail>, Failure> {
     let state = app.state().await?;
-    let name = named(&state, &service, &sender.author.namespaces)?;
+    let name = readable(&state, &service, &sender)?;
     let record = state.services.get(&name).ok_or_else(|| Failure::not_found(format!("there is no service {name}")))?;
     let units = record.units.iter().map(|(revision, planned)| (*revision, Arc::clone(&planned.unit))).collect();
     let update = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).map(|service| service.update.clone());
@@ -187,12 +207,16 @@ pub(crate) async fn service(
 /// Lists the replicas on a node.
 pub(crate) async fn node_replicas(
     State(app): State<Arc<App>>,
+    sender: Sender,
     Path(node): Path<String>,
 ) -> Result<Json<NodeReplicas>, Failure> {
     let node = super::app::name(&node)?;
+    let state = app.state().await?;
     let replicas =
-        app.look(app.state().await?, move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
-    Ok(Json(NodeReplicas { replicas: replicas.ok_or_else(Failure::not_leader)? }))
+        app.look(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
+    let mut replicas = replicas.ok_or_else(Failure::not_leader)?;
+    replicas.retain(|(service, _)| sender.scope(&state).has(service));
+    Ok(Json(NodeReplicas { replicas }))
 }
 
 /// Returns the caller's name and rights.
@@ -208,6 +232,7 @@ pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, Failure
 /// Evaluates files.
 pub(crate) async fn evaluate(
     State(app): State<Arc<App>>,
+    sender: Sender,
     body: JsonBody<EvaluateRequest>,
 ) -> Result<Json<EvaluateAnswer>, Failure> {
     let evaluator =
@@ -219,7 +244,7 @@ pub(crate) async fn evaluate(
         .map_err(|_| Failure::overloaded("another file is being evaluated"))?;
     let evaluate = move || {
         let _turn = turn;
-        evaluator(request, state.spec.as_deref().cloned())
+        evaluator(request, state.spec.as_ref().map(|spec| sender.scope(&state).spec(spec)))
     };
     blocking(evaluate).await.map(Json)
 }

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use super::app::{App, name};
 use super::blocking::blocking;
 use super::failure::Failure;
-use super::names::named;
+use super::names::readable;
 use super::sender::Sender;
 use super::watch::query;
 use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
@@ -80,9 +80,7 @@ pub(crate) async fn of_replica(
     let index: ReplicaIndex =
         index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
     let state = app.group.state().await;
-    let text =
-        replica_metrics(&app, &state, &ReplicaId::new(named(&state, &service, &sender.author.namespaces)?, index))
-            .await?;
+    let text = replica_metrics(&app, &state, &ReplicaId::new(readable(&state, &service, &sender)?, index)).await?;
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], text)
         .into_response())
 }

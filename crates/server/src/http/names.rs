@@ -7,6 +7,7 @@ use icefield_cluster::State;
 use icefield_spec::{Name, NotFound, ServiceName, ServiceRef};
 
 use super::failure::Failure;
+use super::sender::Sender;
 
 /// Returns the service or job that a path names: `shop.web`, `shop%2Fweb` or just `web`. Someone who may change only
 /// `namespaces` means those first. A name that nothing has is returned as it is, for the answer to name it.
@@ -25,5 +26,20 @@ pub(super) fn named(state: &State, text: &str, namespaces: &BTreeSet<Name>) -> R
             let message = format!("{written} can be any of {}; say which", several.candidates());
             Err(Failure::new(ErrorCode::Conflict, message))
         }
+    }
+}
+
+/// Like [`named`], for a request that reads the service or job.
+///
+/// # Errors
+/// Also if it is outside the sender's namespaces.
+pub(super) fn readable(state: &State, text: &str, sender: &Sender) -> Result<ServiceName, Failure> {
+    let name = named(state, text, &sender.author.namespaces)?;
+    if sender.scope(state).has(&name) {
+        Ok(name)
+    } else if state.services.contains_key(&name) || state.jobs.contains_key(&name) {
+        Err(Failure::new(ErrorCode::Forbidden, format!("{name} is outside the namespaces of {}", sender.caller)))
+    } else {
+        Err(Failure::not_found(format!("there is no service or job {name}")))
     }
 }

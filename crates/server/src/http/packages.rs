@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -7,9 +8,10 @@ use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use icefield_api::{ErrorBody, ErrorCode, PackageProgress, SCHEMA};
-use icefield_cache::{PathHash, ReceiveError, StoreDir, StorePath};
-use icefield_cluster::state::packages_of;
-use icefield_spec::{Problem, Problems, Run, Spec};
+use icefield_cache::{LARGEST_PACKAGE, PathHash, ReceiveError, StoreDir, StorePath};
+use icefield_cluster::State as Agreed;
+use icefield_cluster::state::{package_uses, packages_of};
+use icefield_spec::{Name, Problem, Problems, Quota, Revision, Run, Spec};
 use serde::Deserialize;
 use tokio_util::io::ReaderStream;
 
@@ -17,6 +19,7 @@ use super::answer::Streaming;
 use super::app::App;
 use super::blocking::blocking;
 use super::failure::Failure;
+use super::sender::Sender;
 use super::watch::query;
 
 /// The number of bytes that are read from a package at a time.
@@ -32,17 +35,88 @@ struct PartQuery {
 /// Stores the next part of a package. Once all are here, the other servers get the package.
 pub(crate) async fn receive(
     State(app): State<Arc<App>>,
+    sender: Sender,
     Path(package): Path<String>,
     uri: Uri,
     part: Bytes,
 ) -> Result<Json<PackageProgress>, Failure> {
-    let PartQuery { at, size } = query(&uri)?;
+    let position @ PartQuery { size, .. } = query(&uri)?;
     let path: StorePath = package.parse().map_err(|_| Failure::invalid(format!("{package:?} is not a package")))?;
-    let packages = app.packages.packages().clone();
     let hash = path.hash();
-    let received = blocking(move || packages.receive(&path, size, at, &part)).await??;
+    let state = app.group.state().await;
+    let shared = Arc::clone(&app);
+    let received = blocking(move || store_part(&shared, &state, &sender, &path, &position, &part)).await??;
     let stored = received == size && app.packages.is_stored(hash).await;
     Ok(Json(PackageProgress { schema: SCHEMA, received, stored }))
+}
+
+/// Stores a part within the sender's quota, and returns the number of bytes that the sender need not send.
+fn store_part(
+    app: &App,
+    state: &Agreed,
+    sender: &Sender,
+    path: &StorePath,
+    &PartQuery { at, size }: &PartQuery,
+    part: &[u8],
+) -> Result<u64, Failure> {
+    let packages = app.packages.packages();
+    let tenant = sender.caller.namespaces();
+    if tenant.is_empty() {
+        return Ok(packages.receive(path, size, at, part)?);
+    }
+    let name = path.to_string();
+    let used = used_by(state, sender);
+    if used.contains(name.as_str()) {
+        return Ok(packages.receive(path, size, at, part)?);
+    }
+    let size_of = |name: &str| Some(packages.open_nar(&name.parse().ok()?).ok()??.1);
+    let used = used.into_iter().map(|name| (name, size_of(name).unwrap_or(0))).collect();
+    let quota_of = |team| state.spec.as_ref()?.namespaces.get::<Name>(team)?.packages;
+    let quota =
+        tenant.iter().map(|team| quota_of(team).unwrap_or(Quota::DEFAULT_PACKAGES).get()).fold(0, u64::saturating_add);
+    let now = app.clock.now();
+    let charged = app.packages.uploads().charge(
+        &tenant,
+        (&name, size.min(LARGEST_PACKAGE)),
+        &used,
+        icefield_spec::Bytes::new(quota),
+        now,
+    );
+    charged.map_err(|error| Failure::new(ErrorCode::TooLarge, error.to_string()))?;
+    let was_sent = app.packages.uploads().is_complete(&tenant, &name);
+    let received = if was_sent {
+        packages.receive(path, size, at, part)?
+    } else {
+        packages.receive_from(&format!("-{}", Revision::of(&tenant)), path, size, at, part)?
+    };
+    if received == size {
+        app.packages.uploads().complete(&tenant, &name, now);
+    }
+    Ok(received)
+}
+
+/// Returns the names of the packages that the sender's namespaces use.
+fn used_by<'a>(state: &'a Agreed, sender: &Sender) -> BTreeSet<&'a str> {
+    state.used_packages().filter(|(user, _)| sender.scope(state).has(user)).map(|(_, path)| path.base_name()).collect()
+}
+
+/// Rejects a tenant's spec with a package that the tenant neither uses nor has sent: it may be another's private image.
+pub(super) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), Failure> {
+    let tenant = sender.caller.namespaces();
+    if tenant.is_empty() {
+        return Ok(());
+    }
+    let used = used_by(state, sender);
+    for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
+        if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
+            let message = format!(
+                "{user} needs the package {}, which you have not sent to this leader; apply or push again",
+                path.short()
+            );
+            return Err(Failure::new(ErrorCode::Forbidden, message));
+        }
+    }
+    Ok(())
 }
 
 #[derive(Debug, Deserialize)]

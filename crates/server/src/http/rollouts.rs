@@ -9,7 +9,7 @@ use icefield_spec::ServiceName;
 
 use super::app::App;
 use super::failure::Failure;
-use super::names::named;
+use super::names::{named, readable};
 use super::reading::{Answer, Read};
 use super::sender::Sender;
 use super::write::JsonWrite;
@@ -22,7 +22,7 @@ pub(crate) async fn history(
     uri: Uri,
 ) -> Result<Answer<RolloutHistory>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let service = named(&read.state, &service, &sender.author.namespaces)?;
+    let service = readable(&read.state, &service, &sender)?;
     let history = view::rollout_history(&read.state, &service).ok_or_else(|| absent(&service))?;
     Ok(read.answer(RolloutHistory { stale: read.stale, ..history }))
 }

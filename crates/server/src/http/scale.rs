@@ -10,7 +10,7 @@ use super::app::App;
 use super::failure::Failure;
 use super::names::named;
 use super::rollouts::absent;
-use super::specs::{checked, unplaced};
+use super::specs::{invalid, unplaced};
 use super::write::JsonWrite;
 
 /// Sets a service's number of replicas without changing the file. The number must pass all checks that a file with this
@@ -27,7 +27,14 @@ pub(crate) async fn scale(
         if !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(&service)) {
             return Err(absent(&service));
         }
-        let next = checked(state.scaled_spec(&service, replicas)?)?;
+        let next = state.scaled_spec(&service, replicas)?;
+        // A reference that dangles already must not keep the service from scaling.
+        let problems = next.validate_only(|name| *name == service);
+        if problems.is_full()
+            || state.spec.as_ref().is_none_or(|before| before.validate_only(|name| *name == service) != problems)
+        {
+            invalid(&problems)?;
+        }
         check_overreach(&state, &next, &namespaces)?;
         let mut plan = view::plan_report(&state, &next.resolve());
         plan.unplaced.retain(|replica| replica.service == service);

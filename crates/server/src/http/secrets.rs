@@ -27,9 +27,10 @@ use super::write::{JsonWrite, Write};
 use crate::vault::seats;
 
 /// Returns all secrets, without their values.
-pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<SecretList>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<SecretList>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let list = view::secrets(&read.state);
+    let mut list = view::secrets(&read.state);
+    list.secrets.retain(|secret| sender.scope(&read.state).has_namespace(secret.namespace.as_ref().map(Name::as_str)));
     Ok(read.answer(list))
 }
 

@@ -1,6 +1,7 @@
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use icefield_cluster::access::{Caller, Credentials};
+use icefield_cluster::State;
+use icefield_cluster::access::{Caller, Credentials, Scope};
 use icefield_cluster::state::Author;
 
 use super::failure::Failure;
@@ -14,6 +15,13 @@ pub(crate) struct Sender {
     pub(crate) presented: Credentials,
     /// The sender as the audit log shows it.
     pub(crate) author: Author,
+}
+
+impl Sender {
+    /// Returns the part of the cluster that the sender may read.
+    pub(crate) const fn scope<'a>(&'a self, state: &'a State) -> Scope<'a> {
+        Scope::new(state, &self.author.namespaces)
+    }
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Sender {

@@ -25,7 +25,7 @@ use serde::Deserialize;
 use super::app::{App, name};
 use super::body::JsonBody;
 use super::failure::Failure;
-use super::names::named;
+use super::names::readable;
 use super::sender::Sender;
 use super::watch::query;
 use crate::monitoring::{now, read_charts};
@@ -119,7 +119,7 @@ fn seconds(since: Option<&str>, default: u32) -> Result<u32, Failure> {
 pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<TimeSeries>, Failure> {
     let SeriesQuery { service, replica, node, since, points } = query(&uri)?;
     let state = app.group.state().await;
-    let service = service.map(|service| named(&state, &service, &sender.author.namespaces)).transpose()?;
+    let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;
     let subject = match (&service, replica, &node) {
         (None, None, None) => Subject::Cluster,
         (None, None, Some(node)) => Subject::Node(node),
@@ -178,7 +178,7 @@ struct KpiQuery {
 pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Kpis>, Failure> {
     let KpiQuery { service, since } = query(&uri)?;
     let state = app.state().await?;
-    let only = service.map(|service| named(&state, &service, &sender.author.namespaces)).transpose()?;
+    let only = service.map(|service| readable(&state, &service, &sender)).transpose()?;
     if let Some(name) =
         only.as_ref().filter(|name| !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(*name)))
     {
@@ -190,7 +190,7 @@ pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
             .spec
             .iter()
             .flat_map(|spec| &spec.services)
-            .filter(|(name, _)| only.as_ref().is_none_or(|only| only == *name));
+            .filter(|(name, _)| only.as_ref().is_none_or(|only| only == *name) && sender.scope(&state).has(name));
         let kpis = services.map(|service| {
             let kpis = ServiceHistory::read(history, service, seconds, time)?.kpis(service, seconds);
             Ok(ServiceKpis { problem: latest.problems.get(service.0).cloned().or(kpis.problem), ..kpis })

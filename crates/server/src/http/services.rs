@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::agents::AgentClient;
 use super::app::App;
 use super::failure::Failure;
-use super::names::named;
+use super::names::readable;
 use super::reading::{Answer, Read, add_age_header};
 use super::sender::Sender;
 use super::watch::query;
@@ -28,7 +28,7 @@ pub(crate) async fn explain(
     uri: Uri,
 ) -> Result<Answer<ServiceExplanation>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let service = named(&read.state, &service, &sender.author.namespaces)?;
+    let service = readable(&read.state, &service, &sender)?;
     let absent = Failure::not_found(format!("there is no service {service}"));
     let explanation = view::explain(&read.state, &service).ok_or(absent)?;
     Ok(read.answer(ServiceExplanation { stale: read.stale, ..explanation }))
@@ -65,7 +65,7 @@ pub(crate) async fn logs(
         index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
     let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
     let Read { state, stale } = Read::new(&app, stale).await?;
-    let replica = ReplicaId::new(named(&state, &service, &sender.author.namespaces)?, index);
+    let replica = ReplicaId::new(readable(&state, &service, &sender)?, index);
     // The log of a job's attempt stays on its node for a while after the attempt has ended.
     let past = || state.jobs.get(&replica.service)?.node_of(replica.index);
     let placed = || state.placed.get(&replica).map(|assignment| &assignment.node);
@@ -94,7 +94,7 @@ pub(crate) async fn ended_logs(
     sender: Sender,
 ) -> Result<Json<EndedLogs>, Failure> {
     let state = app.state().await?;
-    let service = named(&state, &service, &sender.author.namespaces)?;
+    let service = readable(&state, &service, &sender)?;
     let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::ended_logs(state, seen, &service))
     };

@@ -8,7 +8,7 @@ use icefield_api::{
     ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
     UnplacedReplica,
 };
-use icefield_cluster::access::check_overreach;
+use icefield_cluster::access::{Scope, check_overreach};
 use icefield_cluster::state::{ExpectedState, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
@@ -19,23 +19,23 @@ use super::body::JsonBody;
 use super::declarations::{is_shared, namespace, own_basis, prepare, whole_spec};
 use super::failure::Failure;
 use super::headers::TRACE;
-use super::packages::{check_stored, unsent};
+use super::packages::{check_possessed, check_stored, unsent};
 use super::reading::{Answer, Encoded, Read};
 use super::secrets::{check_telemetry, resolved};
 use super::sender::Sender;
 use super::write::JsonWrite;
 
 /// Returns the spec in force.
-pub(crate) async fn spec(State(app): State<Arc<App>>, uri: Uri) -> Result<Encoded<Spec>, Failure> {
+pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, Failure> {
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec.as_ref().ok_or_else(|| Failure::not_found("no spec has been applied yet"))?;
-    Ok(may_block(async { read.answer(Spec::clone(spec)).encode() }).await)
+    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(spec)).encode() }).await)
 }
 
 /// Returns the history of the specs that were put in force, newest first.
-pub(crate) async fn history(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<History>, Failure> {
+pub(crate) async fn history(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<History>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let entries = read.state.history.iter().rev().cloned().collect();
+    let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
     let kept = read.state.kept_versions();
     Ok(read.answer(History { schema: SCHEMA, entries, kept, stale: read.stale }))
 }
@@ -43,6 +43,7 @@ pub(crate) async fn history(State(app): State<Arc<App>>, uri: Uri) -> Result<Ans
 /// Returns an earlier spec of the fleet by its version in the history.
 pub(crate) async fn past_spec(
     State(app): State<Arc<App>>,
+    sender: Sender,
     Path(version): Path<String>,
     uri: Uri,
 ) -> Result<Encoded<Spec>, Failure> {
@@ -53,7 +54,7 @@ pub(crate) async fn past_spec(
         let kept: Vec<String> = read.state.kept_versions().iter().map(ToString::to_string).collect();
         Failure::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
     })?;
-    Ok(may_block(async { read.answer(Spec::clone(&spec)).encode() }).await)
+    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(&spec)).encode() }).await)
 }
 
 /// Returns the changes that an apply would make.
@@ -67,10 +68,15 @@ pub(crate) async fn plan(
     let state = app.state().await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
     let spec = whole_spec(&state, &request, Some(&sender.author))?;
+    check_author(&state, &spec, &request, &sender)?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
     let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
-    let own = spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == request.part());
+    check_overreach(&state, &spec, &namespaces)?;
+    let own = spec
+        .services
+        .iter()
+        .filter(|(name, _)| spec.declared_by.get(*name) == request.part() && sender.scope(&state).has(name));
     let sizes =
         own.filter_map(|(name, service)| Some((name.clone(), app.monitoring.sizing(&state, name, &service.unit)?)));
     report.sizes = sizes.filter(|(_, size)| size.is_notable()).collect();
@@ -80,6 +86,7 @@ pub(crate) async fn plan(
 /// Puts a spec in force.
 pub(crate) async fn apply(
     State(app): State<Arc<App>>,
+    sender: Sender,
     headers: HeaderMap,
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
 ) -> Result<Json<ApplyResponse>, Failure> {
@@ -90,6 +97,7 @@ pub(crate) async fn apply(
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     check_telemetry(&state, &request.spec)?;
+    check_possessed(&app, &state, &sender, &request.spec)?;
     check_stored(&app, &request.spec).await?;
     let write = write.reaching(&state, namespace(&request).as_ref());
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
@@ -101,6 +109,9 @@ pub(crate) async fn apply(
         let state = app.state().await?;
         let expect = own_basis(&state, &request);
         let declared = whole_spec(&state, &request, write.author().as_ref())?;
+        if app.previous_outcome(&write, &state).is_none() {
+            check_author(&state, &declared, &request, &sender)?;
+        }
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
         let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
         let revision = spec.revision();
@@ -113,7 +124,7 @@ pub(crate) async fn apply(
                     check_priorities(&state, &spec)?;
                     check_overreach(&state, &spec, &namespaces)?;
                     check_data(&state, &spec, &request)?;
-                    check_plan(&state, expect.as_ref(), &plan, app.clock.now())?;
+                    check_plan(&state, Scope::new(&state, &namespaces), expect.as_ref(), &plan, app.clock.now())?;
                 }
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
                     return Err(unplaced(&plan).into());
@@ -161,6 +172,19 @@ fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
     }
 }
 
+/// Refuses a tenant's change to others in the fleet's part. It comes first, because plans and other errors quote what they concern.
+fn check_author(
+    state: &icefield_cluster::State,
+    spec: &Spec,
+    request: &ApplyRequest,
+    sender: &Sender,
+) -> Result<(), Failure> {
+    if request.declaration.is_none() {
+        state.check_fleet_change(spec, &sender.author).map_err(Refusal::from)?;
+    }
+    Ok(())
+}
+
 /// Refuses priorities above the maximum of their namespaces, unless they are in force already.
 fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
@@ -187,6 +211,7 @@ fn expected_state(
 /// Refuses a plan that would be different now, and says what has happened since it was made.
 fn check_plan(
     state: &icefield_cluster::State,
+    scope: Scope<'_>,
     expect: Option<&PlanBasis>,
     plan: &PlanReport,
     now: Timestamp,
@@ -202,16 +227,16 @@ fn check_plan(
     }
     let matters = |kind| matches!(kind, EventKind::Node | EventKind::Placement | EventKind::Rollout);
     let since = state.events.iter().rev().take_while(|event| event.number > expect.event);
-    let since = since.filter(|event| matters(event.kind())).take(MAX_EVENTS);
+    let since = since.filter(|event| matters(event.kind()) && scope.has_event(event)).take(MAX_EVENTS);
     let mut lines: Vec<String> =
         since.map(|event| format!("{}: {} ({})", event.subject(), event.message(), ago(now, event.at))).collect();
     lines.reverse();
     Err(outdated("the nodes or the placement have changed", lines))
 }
 
-/// Checks a spec without regard to the state. Its templates must have been checked.
-pub(super) fn checked(spec: Spec) -> Result<Spec, Failure> {
-    invalid(&spec.validate())?;
+/// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
+pub(super) fn checked(spec: Spec, part: Option<&DeclarationName>) -> Result<Spec, Failure> {
+    invalid(&spec.validate_change_of(part))?;
     invalid(&unsent(&spec))?;
     Ok(spec)
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::agents::AgentClient;
 use super::app::App;
 use super::failure::Failure;
-use super::names::named;
+use super::names::readable;
 use super::sender::Sender;
 use super::watch::query;
 
@@ -38,9 +38,10 @@ struct UsageQuery {
 pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Usage>, Failure> {
     let UsageQuery { service } = query(&uri)?;
     let state = app.state().await?;
-    let service = service.map(|service| named(&state, &service, &sender.author.namespaces)).transpose()?;
+    let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;
     let placed = state.placed.placement().iter();
-    let placed = placed.filter(|(replica, _)| service.as_ref().is_none_or(|service| replica.service == *service));
+    let is_asked = |name: &_| service.as_ref().is_none_or(|service| name == service) && sender.scope(&state).has(name);
+    let placed = placed.filter(|(replica, _)| is_asked(&replica.service));
     let nodes: BTreeSet<Name> = placed.map(|(_, assignment)| assignment.node.clone()).collect();
     let end = Instant::now() + ALL;
     let ask = async |node: Name| {
@@ -62,7 +63,6 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
         };
         // A node may only speak for its own replicas, and once for each.
         let is_own = |replica: &_| state.placed.get(replica).is_some_and(|assignment| assignment.node == node);
-        let is_asked = |name: &_| service.as_ref().is_none_or(|service| name == service);
         answer.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
         answer.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
         answer.replicas.dedup_by(|one, other| one.replica == other.replica);

@@ -14,13 +14,15 @@ use super::agents::AgentClient;
 use super::app::App;
 use super::failure::Failure;
 use super::reading::{Answer, Read};
+use super::sender::Sender;
 use super::write::{JsonWrite, Write};
 
 /// Returns the volumes on the nodes' own disks, including orphaned ones.
-pub(crate) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Answer<Volumes>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Volumes>, Failure> {
     let read = Read::of(&app, &uri).await?;
     let volumes = app.leading.look(|seen| view::volumes(&read.state, Some(seen))).await;
-    let volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));
+    let mut volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));
+    volumes.volumes.retain(|volume| sender.scope(&read.state).has(&volume.owner.service));
     Ok(read.answer(Volumes { stale: read.stale, ..volumes }))
 }
 

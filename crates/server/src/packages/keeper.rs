@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -11,9 +11,12 @@ use icefield_raft::{Group, Seat, blocking};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::uploads::Uploads;
+
 /// Keeps the packages that the state names on this server's disk, and removes others.
 pub(crate) struct PackageKeeper {
     packages: Packages,
+    uploads: Mutex<Uploads>,
     group: Arc<Group>,
     http: Http,
     /// The packages that another server or a user has asked for, and that are not here.
@@ -37,12 +40,24 @@ impl PackageKeeper {
     /// Opens the store in the server's folder `data`.
     pub(crate) fn open(data: &Path, group: Arc<Group>, http: Http) -> Result<Self, FolderError> {
         let packages = Packages::open(data.join("packages"))?;
-        Ok(Self { packages, group, http, requested: watch::Sender::default(), arrived: watch::Sender::default() })
+        Ok(Self {
+            packages,
+            uploads: Mutex::default(),
+            group,
+            http,
+            requested: watch::Sender::default(),
+            arrived: watch::Sender::default(),
+        })
     }
 
     /// Returns the packages on the disk.
     pub(crate) fn packages(&self) -> &Packages {
         &self.packages
+    }
+
+    /// Returns the recent uploads of tenants.
+    pub(crate) fn uploads(&self) -> MutexGuard<'_, Uploads> {
+        self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fetches missing packages and removes old ones, for as long as the future is awaited.

@@ -4,5 +4,6 @@
 //! survives. A server that lacks a package which the state names gets it from the others.
 
 mod keeper;
+mod uploads;
 
 pub(crate) use keeper::PackageKeeper;

@@ -7,10 +7,10 @@ const MAX_LABEL: usize = 1_000;
 const MAX_LABELS: usize = 10;
 
 impl<'a> Check<'a> {
-    /// Checks all log sinks.
-    pub(super) fn log_sinks(&mut self) {
+    /// Checks the selected log sinks.
+    pub(super) fn log_sinks(&mut self, is_checked: &dyn Fn(&ServiceName) -> bool) {
         let sinks = &self.spec.log_sinks;
-        for (name, sink) in sinks {
+        for (name, sink) in sinks.iter().filter(|(name, _)| is_checked(name)) {
             self.log_sink(name, sink);
             let own = sinks.keys().filter(|other| other.namespace() == name.namespace());
             if own.clone().nth(LogSink::MOST) == Some(name) {

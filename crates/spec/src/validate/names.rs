@@ -40,7 +40,10 @@ impl<'a> Check<'a> {
                 let spec = self.spec;
                 let known =
                     if kind == "job" { spec.jobs.keys().collect() } else { spec.services.keys().collect::<Vec<_>>() };
-                let help = self.suggestion(written, known.iter().map(|name| name.as_str()));
+                let help = match known.iter().find(|name| name.name() == written) {
+                    Some(other) => Some(format!("name one of another namespace in full: \"{other}\"")),
+                    None => self.suggestion(written, known.iter().map(|name| name.as_str())),
+                };
                 (format!("there is no {kind} {written:?}"), help)
             }
             NotFound::Ambiguous(names) => {

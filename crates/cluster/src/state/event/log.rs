@@ -1,11 +1,12 @@
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 
 use icefield_api::{EventKind, JobRun, RunCause, RunOutcome};
 use icefield_placement::ReplicaId;
-use icefield_spec::{ServiceName, Timestamp};
+use icefield_spec::{Name, ServiceName, Timestamp};
 
 use super::{EventDetails, EventRecord};
-use crate::state::State;
+use crate::state::{Author, State};
 
 /// The number of events that are kept.
 const KEPT: usize = 1_000;
@@ -64,16 +65,21 @@ impl State {
     /// Keeps an event that happens at `at`.
     pub(in crate::state) fn log(&mut self, at: Timestamp, details: EventDetails) {
         self.last_event += 1;
-        self.events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None });
-        while self.events.len() > KEPT {
-            self.events.pop_front();
-        }
+        let team = match &details {
+            EventDetails::More { .. } => self.events.back().and_then(|last| last.team.clone()),
+            _ => details.namespace().map(|own| self.team_of(&own).and_then(|team| team.parse().ok()).unwrap_or(own)),
+        };
+        self.events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None, team });
+        trim(&mut self.events, KEPT);
     }
 
-    /// Records `who` as the author of all events after number `last`.
-    pub(in crate::state) fn sign_events(&mut self, last: u64, who: &str) {
+    /// Records the author of all events after number `last`.
+    pub(in crate::state) fn sign_events(&mut self, last: u64, author: &Author) {
         for event in self.events.iter_mut().rev().take_while(|event| event.number > last) {
-            event.by = Some(who.to_owned());
+            event.by = Some(author.who.clone());
+            if event.team.is_none() {
+                event.team = author.namespaces.first().cloned();
+            }
         }
     }
 
@@ -91,8 +97,7 @@ impl State {
         let (routine, others) = std::mem::take(&mut self.events).into_iter().partition(is_of_run);
         self.events = others;
         self.routine.extend::<VecDeque<EventRecord>>(routine);
-        let excess = self.routine.len().saturating_sub(ROUTINE);
-        self.routine.drain(..excess);
+        trim(&mut self.routine, ROUTINE);
     }
 
     /// Returns all events with a greater number than `after`, oldest first.
@@ -101,6 +106,22 @@ impl State {
             self.events.iter().chain(&self.routine).filter(|event| event.number > after).collect();
         events.sort_unstable_by_key(|event| event.number);
         events
+    }
+}
+
+/// Drops the oldest events of the team that has the most until `limit` are left, so that a noisy team pushes out only its own.
+fn trim(events: &mut VecDeque<EventRecord>, limit: usize) {
+    while events.len() > limit {
+        let mut teams: BTreeMap<&Option<Name>, (usize, Reverse<usize>)> = BTreeMap::new();
+        let (front, back) = events.as_slices();
+        let mut position = 0;
+        // A flood comes in long runs of one team, and must not slow down the state machine with a lookup for each event.
+        for run in [front, back].into_iter().flat_map(|part| part.chunk_by(|a, b| a.team == b.team)) {
+            teams.entry(&run[0].team).or_insert((0, Reverse(position))).0 += run.len();
+            position += run.len();
+        }
+        let (_, Reverse(oldest)) = teams.into_values().max().unwrap_or_default();
+        events.remove(oldest);
     }
 }
 

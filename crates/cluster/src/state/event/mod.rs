@@ -19,7 +19,7 @@ mod volume;
 use icefield_api::{Event, EventKind};
 use icefield_pki::Identity;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, Nanos, ServiceName, Timestamp};
+use icefield_spec::{DeclarationName, Name, Nanos, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::job::JobEvent;
@@ -35,6 +35,7 @@ pub use self::trouble::TroubleEvent;
 pub use self::trust::TrustEvent;
 pub use self::volume::VolumeEvent;
 use super::RolloutSubject;
+use crate::access::namespace_in;
 
 /// An event as the state keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +53,9 @@ pub struct EventRecord {
     /// The user or machine whose request caused the event, as the audit log names it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// The team that it is about, or that has caused it. Other tenants do not see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
 }
 
 /// An event without its number, time and author.
@@ -160,6 +164,17 @@ impl From<&EventRecord> for Event {
 }
 
 impl EventDetails {
+    /// Returns the namespace of its subject. Notes have theirs only as text, so all are found that way.
+    fn namespace(&self) -> Option<Name> {
+        let subject = self.subject();
+        match subject.split_once(' ') {
+            Some(("follow", name)) => Some(name.parse::<DeclarationName>().ok()?.team().clone()),
+            Some(("service" | "job" | "secret", name)) => name.split_once('/')?.0.parse().ok(),
+            Some(_) => None,
+            None => namespace_in(&subject)?.parse().ok(),
+        }
+    }
+
     fn kind(&self) -> EventKind {
         match self {
             Self::Spec(SpecEvent::Autoscaled(_) | SpecEvent::Resized(_)) => EventKind::Scale,

@@ -6,7 +6,7 @@ use icefield_spec::{DeclarationName, LogSink, Name, ResolvedSpec, SecretVersion,
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, how_to_set};
-use crate::state::State;
+use crate::state::{AccessRefusal, Author, State};
 
 /// A secret that services, jobs or log sinks use and that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +120,20 @@ fn by_secret(missing: Vec<MissingSecret>) -> Vec<MissingSecret> {
 }
 
 impl State {
+    /// Refuses a whole spec whose fleet's part changes something outside its author's namespaces, as its apply would be. Unlike
+    /// [`Self::complete`], it does not reveal which secrets exist.
+    ///
+    /// # Errors
+    /// The first few of these changes.
+    pub fn check_fleet_change(&self, spec: &Spec, author: &Author) -> Result<(), AccessRefusal> {
+        if author.namespaces.is_empty() {
+            return Ok(());
+        }
+        let mut spec = spec.clone();
+        self.fill_in_secrets(&mut spec, &author.namespaces, None);
+        self.check_namespaces(&spec.resolve(), author)
+    }
+
     /// Completes a spec that has the numbers of replicas of its file: with the fixed ports of the services that it
     /// uses, the numbers of replicas that users have set, and the newest version of each secret.
     ///

@@ -195,13 +195,15 @@ pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec
         })
         .to_string(),
     );
+    let plans = plans_of_one(&spec);
+    (spec, plans)
+}
+
+/// Returns the plans for a spec of [`one`].
+pub(crate) fn plans_of_one(spec: &Spec) -> Vec<NodePlan> {
     let assignment = Assignment { node: name("n"), revision: spec.services["s"].revision(), ports: BTreeMap::new() };
     let placement: Placement = [(ReplicaId::new(name("s"), ReplicaIndex::new(0)), assignment)].into_iter().collect();
-    let plans = compile(
-        &Fleet { spec: &spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() },
-        &placement,
-    );
-    (spec, plans)
+    compile(&Fleet { spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() }, &placement)
 }
 
 /// Returns all files of a cluster, with the real template engine.
