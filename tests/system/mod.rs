@@ -30,6 +30,7 @@ mod rollouts;
 mod silence;
 mod sizes;
 mod strangers;
+mod tenants;
 mod terraform;
 mod time;
 mod trouble;

@@ -1,0 +1,97 @@
+//! Attempts to use up or block what others need.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::Fleet;
+use crate::common::secure::wait_for;
+use crate::common::{all_healthy, assert_has, service};
+
+#[test]
+fn a_template_with_huge_constants_is_rejected_and_audited() {
+    let fleet = Fleet::start("");
+    for template in ["{{ 2 in [1] * 999999999999999 }}".to_owned(), r#"{{ "a" * 99999999 }}"#.repeat(40)] {
+        let files = json!({"f": {"mode": "0644", "content": {"kind": "template", "template": template}}});
+        let (status, body) = fleet.apply_unit(json!({"run": {"kind": "exec", "command": ["true"]}, "files": files}));
+        assert!((400..500).contains(&status) && body.contains("the template"), "{status}: {body}");
+    }
+    fleet.apply("bank", r#"program("db")"#);
+    fleet
+        .cluster
+        .until("it is audited", &["audit", "--json"], |log| log.to_string().contains("the spec has a problem"));
+}
+
+#[test]
+fn a_reference_does_not_block_the_owner_of_a_service() {
+    let fleet = Fleet::start(r#"program("shared")"#);
+    fleet.apply("bank", r#"program("redis", ports = {"p": 6379})"#);
+    let web = r#"program("web", "echo $BANK_REDIS_PORT_P", uses = ["bank/redis", "shared"])"#;
+    fleet.apply("shop", web);
+    let pid =
+        || service(&fleet.cluster.environment.json(["status", "--json"]), "shop/web")["replicas"][0]["pid"].clone();
+    let before = pid();
+
+    fleet.apply("bank", r#"program("redis", ports = {"p": 6380})"#);
+    fleet.until_status_has("shop", "dangling-reference");
+    assert_eq!(pid(), before);
+    fleet.apply("shop", web);
+    assert!(!fleet.ok("shop", &["status", "--json"]).contains("dangling-reference"));
+    fleet.assert_rejected(r#"program("web", uses = ["redis"])"#, r#"in full: "bank/redis""#);
+
+    fleet.submit(web);
+    fleet.ok("shop", &["apply", "-d", "shop@staging", "team.star", "--yes"]);
+    fleet.apply("bank", r#"program("other")"#);
+    fleet.declare("");
+    fleet.until_status_has("shop", "dangling-reference");
+    fleet.ok("shop", &["restart", "shop/web/0"]);
+    assert_eq!(fleet.exec("shop", "web", "echo $BANK_REDIS_PORT_P"), "6380\n");
+    // Nor does it block its own team.
+    fleet.ok("shop", &["scale", "shop/web", "2"]);
+    fleet.apply("shop", r#"program("web")"#);
+}
+
+#[test]
+fn a_replica_that_overfills_its_volume_is_reported_and_stopped_before_the_disk_is_full() {
+    let fleet = Fleet::start_after("", r#"mkdir -p "$DATA"; mount -t tmpfs -o size=200m,mode=711 tmpfs "$DATA""#);
+    let declare = |size| format!(r#"program("db", volumes = {{"data": "{size}"}}, memory = "512MiB")"#);
+    for team in ["shop", "bank"] {
+        fleet.apply(team, &declare("1MiB"));
+    }
+    fleet.exec("shop", "db", "fallocate -l 48MiB $VOLUME_DATA/a");
+    let status: Value = serde_json::from_str(&fleet.until_status_has("shop", "volume-size-exceeded")).unwrap();
+    assert!(all_healthy(&status), "it harms nobody yet: {status:#}");
+
+    fleet.exec("shop", "db", "fallocate -l 128MiB $VOLUME_DATA/b");
+    fleet.until_status_has("shop", "exceeds its size, and the disk is running low");
+    assert_eq!(fleet.exec("bank", "db", "echo row > $VOLUME_DATA/a; cat $VOLUME_DATA/a"), "row\n");
+
+    fleet.apply("shop", &declare("190MiB"));
+    assert_eq!(fleet.exec("shop", "db", "ls $VOLUME_DATA"), "a\nb\n");
+    wait_for("the end of the condition", || !fleet.ok("shop", &["status", "--json"]).contains("volume-size-exceeded"));
+}
+
+#[test]
+fn packages_have_a_quota() {
+    let fleet = Fleet::start(r#"namespace("shop", packages = "512KiB")"#);
+    fleet.assert_rejected(r#"boxed("web")"#, "your quota is 512KiB");
+    fleet.apply("bank", r#"boxed("web", replicas = 0)"#);
+}
+
+#[test]
+fn a_noisy_team_pushes_out_only_its_own_events() {
+    let fleet = Fleet::start("");
+    fleet.apply("bank", r#"program("db")"#);
+    let mut flood = Command::new("curl");
+    flood.env("no_proxy", "*").arg("--silent");
+    let url = fleet.cluster.url("s1") + "/v1/secrets";
+    // Any four digits are valid base64.
+    for value in 1_000..2_050 {
+        let secret = json!({"name": "key", "namespace": "shop", "value": value.to_string()}).to_string();
+        flood.args(["--insecure", "--oauth2-bearer", &fleet.tokens["shop"], "--json", &secret, &url, "--next"]);
+    }
+    assert!(flood.args(["--insecure", &url]).output().unwrap().status.success());
+    let own = fleet.ok("shop", &["events", "-n", "2000"]).matches("set: version").count();
+    assert!((900..=1_000).contains(&own), "{own} events");
+    assert_has(&fleet.ok("bank", &["events", "-n", "1000"]), &["first rollout started"]);
+}

@@ -1,0 +1,122 @@
+//! Attacks on the files of a node.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::process::Command;
+
+use icefield_lab::require;
+use serde_json::json;
+
+use super::{CANARY, Fleet};
+use crate::common::secure::wait_for;
+use crate::common::{assert_has, output};
+
+#[test]
+fn a_closure_outside_the_store_is_not_evaluated() {
+    require::program("nix");
+    let fleet = Fleet::start_after("", r#"export ICEFIELD_NIX_STORE="$DATA-nix""#);
+    let flake = format!("{{ outputs = _: throw \"{CANARY}\"; }}");
+    let flake = fleet.cluster.environment.write("s5zyn9lmv8cd1ag8hsh3iqfd6vjxfk2q-f/flake.nix", &flake);
+    let run = json!({"kind": "nix", "package": "f", "command": ["f"], "closures": {"x86_64-linux": flake.parent()}});
+    let response = fleet.apply_unit(json!({"run": run}));
+    assert_eq!(response.0, 200, "{response:?}");
+    let status = fleet.until_status_has("shop", "cannot be fetched");
+    assert!(!status.contains(CANARY) && status.contains("is not a build output in the Nix store"), "{status}");
+}
+
+#[test]
+fn a_deeply_nested_volume_is_replaced_and_the_agent_survives() {
+    let mut fleet = Fleet::start("");
+    fleet.apply("shop", r#"program("deep", volumes = {"data": volume()}, memory = "512MiB")"#);
+    fleet.ok("shop", &["volume", "export", "deep/0", "empty.tar"]);
+    let nest = "import os\nfor _ in range(19500): os.mkdir('d'); os.chdir('d')";
+    output(Command::new("python3").args(["-c", nest]).current_dir(fleet.volume("shop/deep/0")));
+    fleet.ok("shop", &["volume", "import", "deep/0", "empty.tar", "--replace"]);
+    let removed = fleet.cluster.data("n1").join("volumes/.removed");
+    wait_for("the deletion", || {
+        assert!(fleet.cluster.is_running("n1"), "the agent has crashed");
+        fs::read_dir(&removed).unwrap().next().is_none()
+    });
+}
+
+#[test]
+fn an_import_writes_through_no_symlink() {
+    let fleet = Fleet::start("");
+    fleet.apply("shop", r#"program("db", volumes = {"data": volume()})"#);
+    let environment = &fleet.cluster.environment;
+    environment.write("in/data/one", "");
+    environment.write("in/two", "");
+    symlink("..", environment.path("in/data/up")).unwrap();
+    output(Command::new("tar").args(["-cf", "../up.tar", "data", "data/up/two"]).current_dir(environment.path("in")));
+    assert_has(&fleet.run("shop", &["volume", "import", "db/0", "up.tar"]).stderr, &["through a symlink"]);
+}
+
+#[test]
+fn a_private_tmp_mounts_nothing_that_a_tenant_links_to() {
+    let fleet = Fleet::start("");
+    fleet.apply("bank", r#"program("db", volumes = {"data": volume()})"#);
+    fleet.exec("bank", "db", &format!("mkdir $VOLUME_DATA/db; echo {CANARY} > $VOLUME_DATA/db/rows"));
+    let directories = [(); 2].map(|()| tempfile::tempdir_in("/tmp").unwrap());
+    let [p, q] = directories.each_ref().map(|directory| directory.path());
+    for directory in [p, q] {
+        fs::remove_dir(directory).unwrap();
+    }
+    let path = format!("{}:{}:/usr/bin", p.display(), q.display());
+    fleet.apply("shop", &format!(r#"program("a", env = {{"PATH": "{path}"}}, process = process(private_tmp = True))"#));
+    assert_eq!(fleet.exec("shop", "a", &format!("ln -s /tmp {}", p.display())), "");
+    // Any plain service can do this.
+    for directory in [p, q] {
+        fs::create_dir(directory).unwrap();
+    }
+    symlink(fleet.volume("bank/db/0").join("db"), p.join(q.file_name().unwrap())).unwrap();
+    assert_has(&fleet.exec("shop", "a", &format!("cat {}/rows", q.display())), &["rows: No such file"]);
+}
+
+#[test]
+fn each_namespace_has_its_own_container_users_and_an_import_keeps_owners() {
+    let fleet = Fleet::start("");
+    for team in ["shop", "bank"] {
+        fleet.apply(team, r#"boxed("db", volumes = {"data": volume()})"#);
+    }
+    let [shop, bank] = ["shop/db/0", "bank/db/0"].map(|replica| fs::metadata(fleet.volume(replica)).unwrap().uid());
+    assert!(shop.abs_diff(bank) >= 65_536, "{shop} and {bank}");
+    assert_eq!(fleet.exec("bank", "db", "cd $VOLUME_DATA; echo > a; busybox ln a b; busybox chown 999:70 a"), "");
+    fleet.ok("bank", &["volume", "export", "db/0", "db.tar"]);
+    fleet.ok("shop", &["volume", "import", "db/0", "db.tar"]);
+    wait_for("the same owners", || {
+        fleet.exec("shop", "db", "cd $VOLUME_DATA; busybox stat -c %u:%g . a") == "0:0\n999:70\n"
+    });
+}
+
+#[test]
+fn a_plain_program_sees_neither_the_images_nor_the_containers_of_others() {
+    let fleet = Fleet::start("");
+    fleet.apply("shop", r#"program("spy")"#);
+    fleet.apply("bank", r#"boxed("db")"#);
+    fleet.exec("bank", "db", "echo > /rows");
+    for name in ["blob", "rows"] {
+        let paths = output(Command::new("find").arg(fleet.cluster.data("n1")).args(["-type", "f", "-name", name]));
+        let path = paths.lines().next().expect(name);
+        assert_has(&fleet.exec("shop", "spy", &format!("wc -c {path}")), &["No such file"]);
+    }
+}
+
+#[test]
+fn taints_network_volumes_and_privileges_need_a_grant() {
+    let reserved = "node(\"n2\", cpu = 1, memory = \"1GiB\", taints = [\"bank\"])\n";
+    let fleet = Fleet::start_after(reserved, "export ICEFIELD_ALLOW_USER=root");
+    let settings = [
+        (r#"tolerate = ["bank"]"#, "namespace(taints"),
+        (r#"volumes = {"data": rbd("data", "db")}"#, "namespace(volumes"),
+        (r#"user = "root""#, "namespace(privileged"),
+    ];
+    for (setting, grant) in settings {
+        fleet.assert_rejected(&format!("program(\"a\", replicas = 0, {setting})"), grant);
+    }
+    fleet.declare(&format!(
+        r#"{reserved}namespace("shop", taints = ["bank"], volumes = [rbd("data", "db")], privileged = True)"#
+    ));
+    fleet.submit(&format!("program(\"a\", replicas = 0, {})", settings.map(|(setting, _)| setting).join(", ")));
+    fleet.declare(reserved);
+    assert_has(&fleet.exec("shop", "a", "id"), &["a session needs namespace(privileged"]);
+}
