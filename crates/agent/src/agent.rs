@@ -61,6 +61,7 @@ impl Agent {
         format::mark(&home)?;
         let lock = lock(&home).await?;
         removal::delete_removed(&home);
+        crate::data::trash::empty(&home);
         let generation = GenerationChoice::open(&home, config.node.clone(), config.timings.clone());
         if let Some(plan) = generation.plan().filter(|plan| plan.node != config.node) {
             return Err(AgentError::OtherNode { folder: data, owner: plan.node.clone(), node: config.node });

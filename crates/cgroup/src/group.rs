@@ -7,7 +7,7 @@ use icefield_spec::{Bytes, Cpu};
 use super::hierarchy::{FOLDER, OwnGroups};
 use super::runtime::{in_all_hierarchies, with_subgroups};
 use super::setting::{self, Setting};
-use super::tasks::most_tasks;
+use super::tasks::task_limit;
 
 /// The control groups that an agent can create for its replicas.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Groups {
     /// Returns the folder of each hierarchy that is used, with the settings for a group in it.
     fn settings(&self, cpu: Cpu, memory: Bytes) -> impl Iterator<Item = (&PathBuf, Vec<Setting>)> {
         let wanted = [
-            (&self.unified, setting::unified(cpu, memory, most_tasks())),
+            (&self.unified, setting::unified(cpu, memory, task_limit(memory))),
             (&self.memory, setting::memory(memory)),
             (&self.cpu, setting::cpu(cpu)),
         ];

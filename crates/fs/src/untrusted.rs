@@ -6,11 +6,11 @@
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,15 @@ use rustix::io::Errno;
 
 /// The most levels of directories that a [`Walk`] enters. Each holds a descriptor.
 pub const MAX_DEPTH: usize = 500;
+
+/// Returns options for opening a file that a tenant owns, in a trusted directory.
+///
+/// The owner can take a lease (`F_SETLEASE`), which blocks a plain `open` for 45 seconds. With these options it fails at once.
+pub fn nonblocking() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.custom_flags(OFlags::NONBLOCK.bits().cast_signed());
+    options
+}
 
 /// A file of any type. It stays the same file, whatever happens to its name.
 #[derive(Debug)]
@@ -65,7 +74,10 @@ impl Handle {
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for any other type.
     pub fn read(&self) -> io::Result<File> {
-        if self.metadata.is_file() { File::open(self.proc_path()) } else { Err(ErrorKind::InvalidInput.into()) }
+        if !self.metadata.is_file() {
+            return Err(ErrorKind::InvalidInput.into());
+        }
+        nonblocking().read(true).open(self.proc_path())
     }
 
     /// Returns the target of a symlink.

@@ -221,16 +221,18 @@ impl Runs {
         let Some(run) = self.runs.get(id) else { return };
         let order = &run.order;
         let mut replica = CheckedReplica::new(Arc::clone(order), Arc::clone(&self.authorities));
+        let mut secrets = None;
         if matches!(health.probe, Probe::Exec { .. }) {
             // An earlier agent may have started the process, so its secrets are read from its environment.
-            if let (Some(secret), Some(process)) = (&order.secret, &run.process) {
-                replica.secrets = process.variables(&secret.names);
-            }
+            secrets = order.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
             let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
             (replica.shim, replica.enter) = (with("check"), order.sandbox.as_ref().map(|_| with("command")));
         }
         let id = id.clone();
         tasks.spawn(async move {
+            if let Some((names, process)) = secrets {
+                replica.secrets = spawn_blocking(move || process.variables(&names)).await.unwrap_or_default();
+            }
             let result = run_check(&health, &replica).await;
             AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
         });

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Timestamp;
 
 use crate::shim::rotated;
@@ -100,7 +101,7 @@ impl LogReader {
     fn files(&self) -> io::Result<Vec<File>> {
         let mut files: Vec<File> = Vec::new();
         for number in 0.. {
-            match File::open(rotated(&self.path, number)) {
+            match nonblocking().read(true).open(rotated(&self.path, number)) {
                 // The files were rotated during this loop: this is the same file under its next name.
                 Ok(file) if position(&files, file.metadata()?.ino())?.is_some() => {}
                 Ok(file) => files.push(file),

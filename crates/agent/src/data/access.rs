@@ -1,8 +1,9 @@
-use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
 use rustix::process::geteuid;
 
@@ -51,7 +52,7 @@ impl Access {
 
     /// Ensures that a file exists which the replica can open for writing.
     pub(crate) fn ensure_writable(self, file: &Path) -> io::Result<()> {
-        let file = OpenOptions::new().create(true).append(true).mode(0o600).open(file)?;
+        let file = nonblocking().create(true).append(true).mode(0o600).open(file)?;
         match self {
             Self::Of { uid, gid } => fchown(&file, Some(uid), Some(gid)),
             Self::Agent | Self::Everyone => Ok(()),

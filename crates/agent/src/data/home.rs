@@ -23,6 +23,7 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// services.json          the last known endpoints of all services
 /// replicas/web-3/        one replica
 /// replicas/shop.web-3/   one replica of a service in the namespace "shop"
+/// trash/                 directories of replicas that are being deleted
 /// log-sinks/central.json the progress of sending output to a log sink
 /// fetching/<hash>/       the parts of a closure that is being fetched
 /// closures/<hash>-<name> a link that keeps a closure in the Nix store
@@ -226,6 +227,10 @@ impl Home {
     /// Returns the folder with the progress of each log sink.
     pub(crate) fn log_sinks(&self) -> PathBuf {
         self.root.join("log-sinks")
+    }
+
+    pub(crate) fn trash(&self) -> PathBuf {
+        self.root.join("trash")
     }
 
     pub(crate) fn replicas(&self) -> PathBuf {

@@ -5,6 +5,7 @@ mod disk;
 pub(crate) mod format;
 mod home;
 pub(crate) mod record;
+pub(crate) mod trash;
 
 pub(crate) use access::Access;
 pub(crate) use disk::{DiskWatch, free_under_pressure, is_under_pressure};

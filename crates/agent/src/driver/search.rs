@@ -1,5 +1,11 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// The CPU time for one search. It runs on the agent's loop, and chains of symlinks make a single lookup take milliseconds.
+const SEARCH_BUDGET: Duration = Duration::from_millis(50);
 
 /// Finds the file of a program. A name with a slash is relative to `folder`. Any other name is searched in `path`, as by a shell.
 pub(crate) fn find_program(name: &str, path: &str, folder: &Path) -> Result<PathBuf, NoProgram> {
@@ -12,9 +18,19 @@ pub(crate) fn find_program(name: &str, path: &str, folder: &Path) -> Result<Path
             (false, _) => Err(NoProgram::NoFile { name, file }),
         };
     }
-    let folders = path.split(':').filter(|folder| !folder.is_empty());
-    let mut files = folders.map(|in_path| folder.join(in_path).join(name));
-    files.find(|file| is_executable(file)).ok_or_else(|| NoProgram::NotInPath { name: name.into(), path: path.into() })
+    let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+    let deadline = cpu_time() + SEARCH_BUDGET;
+    for (number, directory) in path.split(':').filter(|directory| !directory.is_empty()).enumerate() {
+        // An ordinary PATH is searched whole, however slow the machine.
+        if number >= 16 && cpu_time() > deadline {
+            return Err(NoProgram::Timeout { name: name.into() });
+        }
+        let file = folder.join(directory).join(name);
+        if is_executable(&file) {
+            return Ok(file);
+        }
+    }
+    Err(NoProgram::NotInPath { name: name.into(), path: path.into() })
 }
 
 /// The reason why a program was not found.
@@ -26,6 +42,8 @@ pub(crate) enum NoProgram {
     NoFile { name: String, file: PathBuf },
     #[error("{name}: no such program in PATH ({path})")]
     NotInPath { name: String, path: String },
+    #[error("{name}: the search in PATH timed out; shorten PATH")]
+    Timeout { name: String },
 }
 
 fn is_executable(file: &Path) -> bool {
@@ -48,5 +66,13 @@ mod tests {
         assert_eq!(find().unwrap(), folder.path().join("./run.sh"));
         assert!(find_program("run.sh", "/bin", folder.path()).is_err(), "not by its bare name");
         assert!(find_program("run.sh", ".:/bin", folder.path()).is_ok(), "unless PATH says so");
+    }
+
+    #[test]
+    fn a_path_of_symlink_loops_times_out() {
+        let directory = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("./".repeat(2_000) + "a", directory.path().join("a")).unwrap();
+        let result = find_program("x", &"a:".repeat(60_000), directory.path());
+        assert!(matches!(result, Err(NoProgram::Timeout { .. })));
     }
 }

@@ -5,7 +5,7 @@ use icefield_api::SecretValue;
 use icefield_plan::Endpoint;
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
 use icefield_spec::{
-    FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables,
+    Bytes, FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables,
 };
 use zeroize::Zeroizing;
 
@@ -30,6 +30,7 @@ pub(crate) struct Drafts {
     templates: Vec<Template>,
     /// The data for rendering the templates.
     data: TemplateData,
+    size_limit: Option<Bytes>,
 }
 
 struct Template {
@@ -79,10 +80,15 @@ pub(crate) fn draft(
         true => TemplateData::default(),
         false => template_data(unit, context, data, &variables).map_err(NotStarted::for_now)?,
     };
-    Ok(Drafts { files, templates, data })
+    Ok(Drafts { files, templates, data, size_limit: None })
 }
 
 impl Drafts {
+    /// Limits the total size of the files.
+    pub(crate) const fn limit_size(&mut self, limit: Bytes) {
+        self.size_limit = Some(limit);
+    }
+
     /// Adds a file that is complete.
     pub(crate) fn add(&mut self, file: RenderedFile) {
         self.files.push(file);
@@ -116,7 +122,11 @@ impl Drafts {
         for (template, text) in self.templates.iter().zip(texts) {
             self.files[template.at].content = Zeroizing::new(text.as_bytes().to_vec());
         }
-        Ok(self.files)
+        let size: u64 = self.files.iter().map(|file| file.content.len() as u64).sum();
+        match self.size_limit {
+            Some(limit) if size > limit.get() => Err(FileError::TooLarge { limit }),
+            _ => Ok(self.files),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use icefield_spec::Name;
 use icefield_spec::template::TemplateError;
+use icefield_spec::{Bytes, Name};
 
 /// An error of making or writing the files of a replica. It reveals nothing of their content.
 #[derive(Debug, thiserror::Error)]
@@ -14,6 +14,8 @@ pub(crate) enum FileError {
     NoText(Name),
     #[error("its files could not be made; the agent's log says more")]
     Aborted,
+    #[error("its files are kept in memory because of their secrets, and exceed {limit}, a sixteenth of its memory")]
+    TooLarge { limit: Bytes },
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
     /// The files of the previous run cannot be deleted.

@@ -1,8 +1,9 @@
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Reload;
 use zeroize::Zeroizing;
 
@@ -25,7 +26,7 @@ impl RenderedFile {
         let mut found = Zeroizing::new(Vec::with_capacity(self.content.len() + 1));
         // The program may have made the file arbitrarily large.
         let most = self.content.len() as u64 + 1;
-        let read = File::open(&self.path).and_then(|file| file.take(most).read_to_end(&mut found));
+        let read = nonblocking().read(true).open(&self.path).and_then(|file| file.take(most).read_to_end(&mut found));
         read.is_err() || *found != *self.content
     }
 
@@ -38,7 +39,7 @@ impl RenderedFile {
     fn overwrite(&self) -> io::Result<()> {
         // An agent that is not root needs the permission, too.
         fs::set_permissions(&self.path, Permissions::from_mode(self.mode | 0o200))?;
-        let mut file = OpenOptions::new().write(true).open(&self.path)?;
+        let mut file = nonblocking().write(true).open(&self.path)?;
         file.write_all(&self.content)?;
         file.set_len(self.content.len() as u64)?;
         file.set_permissions(Permissions::from_mode(self.mode))

@@ -96,7 +96,7 @@ impl NodePorts {
         ports
     }
 
-    /// Removes and returns the private ports that belong to the machine's own programs, such as sshd.
+    /// Removes and returns the ports that belong to the machine's own programs, such as sshd.
     ///
     /// A replica starts only once the table has its ports. So whatever else uses a port that is not in `applied` is no replica.
     fn remove_occupied(&mut self, applied: Option<&Self>, used: impl Iterator<Item = SocketAddr>) -> BTreeSet<u16> {
@@ -105,7 +105,8 @@ impl NodePorts {
         let occupied: BTreeSet<u16> = used
             .filter(|address| !address.ip().to_canonical().is_loopback())
             .map(|address| address.port())
-            .filter(|port| self.private.contains(*port) && !self.running.contains(port) && !is_applied(*port))
+            .filter(|port| self.private.contains(*port) || self.public.contains(*port))
+            .filter(|port| !self.running.contains(port) && !is_applied(*port))
             .collect();
         self.remove(&occupied);
         occupied
@@ -312,11 +313,13 @@ mod tests {
         for port in [22, 53, 5432, 6379] {
             wanted.private.insert(port, Protocols::Both);
         }
+        // Once in the table, it could be made private.
+        wanted.public.insert(25, Protocols::Udp);
         wanted.running.insert(5432);
         applied.private.insert(6379, Protocols::Both);
         let used = ["[::]:22", "127.0.0.53:53", "0.0.0.0:5432", "0.0.0.0:6379", "0.0.0.0:25"];
         let occupied = wanted.remove_occupied(Some(&applied), used.iter().map(|text| text.parse().unwrap()));
-        assert_eq!(occupied, [22].into());
+        assert_eq!(occupied, [22, 25].into());
         assert_eq!(wanted.private.tcp, [53, 5432, 6379].into());
     }
 

@@ -4,6 +4,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
 use icefield_spec::Timestamp;
 
@@ -55,7 +56,7 @@ fn open_files(log: &Path) -> Vec<LogFile> {
 
 impl LogFile {
     fn open(log: &Path, number: u32) -> io::Result<Self> {
-        let file = File::open(rotated(log, number))?;
+        let file = nonblocking().read(true).open(rotated(log, number))?;
         let data = file.metadata()?;
         let times = LineTimes::find(log, data.ino());
         let created = || data.created().or_else(|_| data.modified()).ok()?.duration_since(UNIX_EPOCH).ok();

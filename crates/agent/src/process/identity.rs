@@ -1,4 +1,6 @@
-use std::io;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _};
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -46,12 +48,17 @@ impl Process {
 
     /// Returns the variables among `names` from the environment that its program was started with.
     pub(crate) fn variables(&self, names: &[String]) -> Vec<(String, String)> {
-        let all = std::fs::read(format!("/proc/{}/environ", self.pid)).map(Zeroizing::new).unwrap_or_default();
-        if !self.is_alive() {
+        // `execve` takes no more, but a process can point the file at any amount of its memory with `PR_SET_MM_MAP`.
+        const MAX_SIZE: u64 = 6 << 20;
+        let mut all = Zeroizing::new(Vec::new());
+        let read = File::open(format!("/proc/{}/environ", self.pid))
+            .and_then(|file| file.take(MAX_SIZE).read_to_end(&mut all));
+        if read.is_err() || !self.is_alive() {
             return Vec::new();
         }
         let texts = all.split(|byte| *byte == 0).filter_map(|text| std::str::from_utf8(text).ok()?.split_once('='));
-        let named = texts.filter(|(name, _)| names.iter().any(|known| known == name));
+        let mut wanted: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let named = texts.filter(|(name, _)| wanted.remove(name));
         named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 

@@ -19,7 +19,7 @@ use crate::accounts::{Account, Accounts};
 use crate::core::{Incarnation, drain};
 use crate::data::access::{self, Access};
 use crate::data::record::{self, Durability};
-use crate::data::{Home, ReplicaHome};
+use crate::data::{Home, ReplicaHome, trash};
 use crate::driver::sandbox::SandboxOrder;
 use crate::driver::{DriverOrder, Drivers, Launch, NotStarted};
 use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
@@ -189,6 +189,7 @@ impl Launcher {
                 access::open_to_services(&directory).map_err(NotStarted::for_now)?;
                 surroundings.hidden.push(directory);
             }
+            surroundings.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
         }
         Ok(surroundings)
     }
@@ -264,6 +265,10 @@ impl Launcher {
         let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };
         let mut drafts = files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)?;
+        if id.service.namespace().is_some() && files::contain_secrets(unit) {
+            // All tenants share /run, which has a tenth of the node's memory.
+            drafts.limit_size(Bytes::new(unit.memory.get() / 16));
+        }
         if matches!(unit.run, Run::Gateway {}) {
             let gateway = plan.gateways.get_key_value(&id.service);
             let gateway = gateway.ok_or_else(|| NotStarted::for_now("its routes are no longer declared"))?;
@@ -290,6 +295,11 @@ impl Launcher {
             }
         }
         let home = self.home.replica(id);
+        for directory in [home.work(), home.tmp()] {
+            if let Err(error) = trash::discard(&self.home, &directory) {
+                tracing::warn!(replica = %id, %error, "cannot delete {}", directory.display());
+            }
+        }
         let private = self.home.private_of(id);
         let mut folders = vec![private.as_path()];
         if order.is_some_and(|order| order.once) {

@@ -20,7 +20,7 @@ mod volumes;
 
 use std::ffi::OsString;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -36,7 +36,6 @@ use icefield_api::{ErrorCode, SessionRequest};
 use icefield_plan::ReplicaId;
 use icefield_spec::ServiceName;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use self::command::Command;
@@ -70,13 +69,38 @@ struct Sessions {
     home: Home,
     /// See [`crate::AgentConfig::shim_command`].
     shim: Vec<OsString>,
-    places: Arc<Semaphore>,
+    /// The service of each open session, which holds the other reference.
+    places: Mutex<Vec<Arc<ServiceName>>>,
     holds: VolumeHolds,
+}
+
+impl Sessions {
+    /// Admits a session, which counts until the result is dropped. No team gets more than half of the node's.
+    fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, String> {
+        /// A node does not know the teams, but their environments start with their name and a hyphen.
+        fn team(service: &ServiceName) -> Option<&str> {
+            service.namespace()?.split('-').next()
+        }
+        let mut open = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|other| Arc::strong_count(other) > 1);
+        if open.len() >= SESSIONS {
+            return Err(format!(
+                "{SESSIONS} sessions are open on this node, and there may be no more; end one of them"
+            ));
+        }
+        let own = open.iter().filter(|other| team(other) == team(service)).count();
+        if team(service).is_some() && own >= SESSIONS / 2 {
+            return Err(format!("your team has {own} sessions on this node, which is the limit; end one of them"));
+        }
+        let place = Arc::new(service.clone());
+        open.push(Arc::clone(&place));
+        Ok(place)
+    }
 }
 
 /// Returns the route that opens sessions.
 pub(crate) fn router(home: Home, shim: Vec<OsString>, holds: VolumeHolds) -> Router {
-    let sessions = Arc::new(Sessions { home, shim, places: Arc::new(Semaphore::new(SESSIONS)), holds });
+    let sessions = Arc::new(Sessions { home, shim, places: Mutex::default(), holds });
     Router::new().route("/v1/replicas/{service}/{index}/session", post(open)).with_state(sessions)
 }
 
@@ -88,9 +112,9 @@ async fn open(
     let (Ok(service), Ok(index)) = (ServiceName::from_file_name(&service), index.parse()) else {
         return error_response(ErrorCode::Invalid, "a replica is named like /v1/replicas/web/3/session");
     };
-    let Ok(place) = Arc::clone(&sessions.places).try_acquire_owned() else {
-        let message = format!("{SESSIONS} sessions are open on this node, and there may be no more; end one of them");
-        return error_response(ErrorCode::Conflict, message);
+    let place = match sessions.admit(&service) {
+        Ok(place) => place,
+        Err(message) => return error_response(ErrorCode::Conflict, message),
     };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let request = match tokio::time::timeout(FIRST_LINE, first_line(&mut body)).await {
@@ -148,7 +172,7 @@ async fn first_line(body: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Sessio
 async fn serve_command(
     mut command: Command,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: OwnedSemaphorePermit,
+    _place: Arc<ServiceName>,
 ) {
     let mut served = std::pin::pin!(exchange(connection, streams::router(command.streams())));
     tokio::select! {
@@ -162,7 +186,7 @@ async fn serve_command(
 async fn serve_port(
     port: ForwardedPort,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: OwnedSemaphorePermit,
+    _place: Arc<ServiceName>,
 ) {
     exchange(connection, ports::router(port)).await;
 }
@@ -171,7 +195,7 @@ async fn serve_port(
 async fn serve_volumes(
     transfer: VolumeTransfer,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: OwnedSemaphorePermit,
+    _place: Arc<ServiceName>,
 ) {
     let router = transfer.router();
     let mut served = std::pin::pin!(exchange(connection, router));

@@ -44,6 +44,17 @@ pub(super) fn change_file_view(order: &RunOrder, home: &ReplicaHome) -> Result<(
     for directory in &surroundings.hidden {
         hide(directory, &order.program.folder).map_err(failed("a view without other tenants' files"))?;
     }
+    if let Some(directory) = surroundings.secret_files.as_ref().filter(|directory| directory.exists()) {
+        let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+        // A user namespace cannot clear `noexec`, which /run often has.
+        let remount = |()| {
+            mount_remount(directory, flags, c"").or_else(|_| mount_remount(directory, flags | MountFlags::NOEXEC, c""))
+        };
+        mount_bind(directory, directory)
+            .and_then(remount)
+            .map_err(io::Error::from)
+            .map_err(failed("read-only secrets"))?;
+    }
     if surroundings.private_tmp {
         cover_temporary(order, home).map_err(failed("a private /tmp"))?;
     }

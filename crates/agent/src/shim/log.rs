@@ -1,7 +1,9 @@
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -144,12 +146,18 @@ pub(crate) fn make_room(path: &Path, limits: LogLimits) {
         }
         if last > 0 {
             let copy = rotated(path, 1);
-            let _ = std::fs::copy(path, &copy).and_then(|_| copy_times(path, &copy));
+            let _ = copy_start(path, &copy).and_then(|_| copy_times(path, &copy));
         }
         // Losing old output is better than growing without limit.
-        let _ = OpenOptions::new().write(true).truncate(true).open(path);
+        let _ = nonblocking().write(true).truncate(true).open(path);
     }
     record_time(path, since_1970());
+}
+
+/// Copies up to 32 MiB. The program owns its log, and can make it a sparse file of any size.
+fn copy_start(log: &Path, copy: &Path) -> io::Result<u64> {
+    let mut start = nonblocking().read(true).open(log)?.take(32 << 20);
+    io::copy(&mut start, &mut OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(copy)?)
 }
 
 /// Returns the path of the file after `number` rotations; 0 is the one being written.
@@ -257,5 +265,14 @@ mod tests {
         let mut log = log(folder.path(), 10, 1);
         log.write(b"one\ntwo\nthree\nfour\n");
         assert_eq!(files(folder.path()), ["four\n".to_owned()]);
+    }
+
+    #[test]
+    fn a_huge_sparse_log_is_not_copied_whole() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        File::create(&path).unwrap().set_len(1 << 30).unwrap();
+        make_room(&path, LogLimits { file_bytes: 5, files: 3 });
+        assert_eq!(rotated(&path, 1).metadata().unwrap().len(), 32 << 20);
     }
 }

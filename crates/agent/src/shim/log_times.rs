@@ -12,6 +12,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Timestamp;
 
 use super::log::rotated;
@@ -93,7 +94,7 @@ impl TimesWriter {
 
 /// Records the present size of the log at `path`, which another process writes. Later output gets the time `now`.
 pub(crate) fn record_time(path: &Path, now: Timestamp) {
-    if let Ok(log) = File::open(path)
+    if let Ok(log) = nonblocking().read(true).open(path)
         && let Ok(data) = log.metadata()
     {
         TimesWriter::open(path, &log).record(data.len(), now);

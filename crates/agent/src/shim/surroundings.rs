@@ -30,6 +30,8 @@ pub(crate) struct Surroundings {
     pub(super) volumes: Vec<PathBuf>,
     /// The agent's directories with files of other tenants. They look empty, except for the package that the program starts in.
     pub(crate) hidden: Vec<PathBuf>,
+    /// The directory of its files with secrets. It is mounted read-only, or their owner could fill the shared tmpfs.
+    pub(crate) secret_files: Option<PathBuf>,
 }
 
 impl Surroundings {
@@ -57,6 +59,7 @@ impl Surroundings {
             private_tmp: by_root && declared.private_tmp,
             volumes: if changes_files { volumes.values().cloned().collect() } else { Vec::new() },
             hidden: Vec::new(),
+            secret_files: None,
         })
     }
 

@@ -3,14 +3,12 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use icefield_fs::untrusted::remove_tree;
 use icefield_plan::VolumeId;
 
 use super::mounts::has_mounts;
-use crate::data::Home;
+use crate::data::{Home, trash};
 use crate::process::RunLock;
 
 /// Removes a volume, which disappears at once. Its files are deleted in the background,
@@ -60,20 +58,7 @@ pub(crate) enum RemovalError {
 /// Deletes the files of removed volumes in a separate thread, including those that an earlier agent did not finish.
 pub(crate) fn delete_removed(home: &Home) {
     let Ok(removed) = fs::read_dir(home.removed_volumes()) else { return };
-    let removed: Vec<PathBuf> = removed.flatten().map(|entry| entry.path()).collect();
-    if removed.is_empty() {
-        return;
-    }
-    let delete = move || {
-        for folder in removed {
-            if let Err(error) = remove_tree(&folder) {
-                tracing::warn!(directory = %folder.display(), %error, "cannot delete a removed volume");
-            }
-        }
-    };
-    if let Err(error) = thread::Builder::new().name("removal".into()).spawn(delete) {
-        tracing::warn!(%error, "removed volumes are deleted once the agent is started again");
-    }
+    trash::delete_in_background(removed.flatten().map(|entry| entry.path()).collect());
 }
 
 #[cfg(test)]
@@ -97,7 +82,7 @@ mod tests {
         let start = Instant::now();
         while fs::read_dir(home.removed_volumes()).unwrap().next().is_some() {
             assert!(start.elapsed() < Duration::from_secs(10));
-            thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
 }
