@@ -95,3 +95,56 @@ fn a_noisy_team_pushes_out_only_its_own_events() {
     assert!((900..=1_000).contains(&own), "{own} events");
     assert_has(&fleet.ok("bank", &["events", "-n", "1000"]), &["first rollout started"]);
 }
+
+#[test]
+fn an_environment_does_not_become_a_team_without_a_quota() {
+    let fleet = Fleet::start(r#"namespace("shop", replicas = 1)"#);
+    fleet.submit(r#"program("web")"#);
+    let outcome = fleet.run("shop", &["apply", "-d", "shop-x", "team.star", "--yes"]);
+    assert_ne!(outcome.code, Some(0), "{outcome:#?}");
+    let unit = &fleet.spec("shop")["services"]["shop/web"]["unit"];
+    let services = json!({"shop-x/web": {"namespace": "shop-x", "replicas": 2, "unit": unit}});
+    let request =
+        json!({"spec": {"schema": 1, "cluster": "c", "services": services}, "declaration": {"name": "shop-x"}});
+    assert_eq!(fleet.request("shop", "/v1/apply", Some(&request)).0, 403);
+}
+
+#[test]
+fn huge_keys_are_rejected_without_quadratic_work() {
+    let fleet = Fleet::start("");
+    let run = json!({"kind": "exec", "command": [format!("${}", "A".repeat(64))]});
+    let file = json!({"mode": "0644", "content": {"kind": "text", "text": ""}});
+    for (unit, expected) in [
+        (json!({"run": run, "files": {"/".repeat(3 << 20): file}}), 422),
+        (json!({"run": run, "env": {"A".repeat(3 << 20): ""}}), 422),
+        (json!({"run": run, "env": {"A": "a".repeat(5 << 20)}}), 413),
+    ] {
+        assert_eq!(fleet.apply_unit(unit).0, expected);
+    }
+}
+
+#[test]
+fn leases_on_declared_files_do_not_freeze_the_agent() {
+    let fleet = Fleet::start("");
+    let lease = "import fcntl, os, signal, time; signal.signal(signal.SIGIO, signal.SIG_IGN); \
+                 [fcntl.fcntl(os.open(os.environ['FILE_F%d' % n], 0), fcntl.F_SETLEASE, fcntl.F_WRLCK) for n in range(50)]; \
+                 print('leased', flush=True); time.sleep(9999)";
+    let files = r#"[file("f%d" % n, content = "x") for n in range(50)]"#;
+    fleet.submit(&format!(r#"service("web", run = exec(["/usr/bin/python3", "-c", "{lease}"]), files = {files})"#));
+    wait_for("the leases", || fleet.run("shop", &["logs", "shop/web"]).stdout.contains("leased"));
+    // Each start makes the agent compare the files of all replicas.
+    for name in ["a", "b"] {
+        fleet.apply("bank", &format!(r#"program("{name}", files = {files})"#));
+    }
+}
+
+#[test]
+fn files_with_secrets_cannot_fill_the_shared_tmpfs() {
+    let fleet = Fleet::start("");
+    fleet.cluster.environment.write("value", "v");
+    fleet.ok("shop", &["secret", "set", "key", "--namespace", "shop", "--file", "value"]);
+    fleet.apply("shop", r#"program("web", files = [file("key", content = secret("key"))])"#);
+    assert_has(&fleet.exec("shop", "web", "chmod u+w $FILE_KEY"), &["Read-only"]);
+    fleet.submit(r#"program("big", files = [file("key", content = secret("key")), file("a", content = "a" * 900000)], memory = "8MiB")"#);
+    fleet.until_status_has("shop", "a sixteenth of its memory");
+}

@@ -120,3 +120,12 @@ fn taints_network_volumes_and_privileges_need_a_grant() {
     fleet.declare(reserved);
     assert_has(&fleet.exec("shop", "a", "id"), &["a session needs namespace(privileged"]);
 }
+
+#[test]
+fn a_rollback_does_not_restore_a_revoked_grant() {
+    let fleet = Fleet::start_after(r#"namespace("shop", privileged = True)"#, r#"set -- "$@" --allow-user root"#);
+    fleet.apply("shop", r#"program("web", user = "root")"#);
+    fleet.apply("shop", r#"program("web")"#);
+    fleet.declare("");
+    assert_has(&fleet.run("shop", &["rollout", "undo", "shop/web"]).stderr, &["needs namespace(privileged = True)"]);
+}

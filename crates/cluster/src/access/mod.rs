@@ -2,6 +2,7 @@
 //! caller, the operation and the replicated state are arguments.
 
 mod allows;
+mod budget;
 mod caller;
 #[cfg(test)]
 mod competition;
@@ -12,9 +13,10 @@ mod secret_reads;
 mod throttle;
 
 pub use allows::{Denied, allows};
+pub use budget::check_request_size;
 pub use caller::{Caller, Credentials, Peer};
 pub use namespaces::changes_outside;
-pub use overreach::{check_overreach, check_session};
+pub use overreach::{check_overreach, check_rollback, check_session};
 pub use scope::Scope;
 pub(crate) use scope::namespace_in;
 pub use secret_reads::{NewSecretRead, SecretReads};

@@ -1,8 +1,9 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use icefield_api::{ErrorBody, ErrorCode};
-use icefield_spec::{Bytes, Name, Quota, Rules, Run, Service, ServiceName, Spec, Unit, Volume};
+use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
+use icefield_spec::{Name, Quota, Rules, Run, ServiceName, Spec, Unit, Volume};
 
+use super::budget::exceeded_budgets;
 use crate::State;
 
 /// Refuses a spec that affects services which a deployer of `namespaces` may not change. `namespaces` is empty for an
@@ -41,6 +42,31 @@ pub fn check_session(state: &State, name: &ServiceName, namespaces: &BTreeSet<Na
     Err(ErrorBody::new(ErrorCode::Forbidden, message))
 }
 
+/// Refuses a deployer of `namespaces` a rollback to a revision that needs a grant which the namespace does not have now.
+///
+/// # Errors
+/// The response to send.
+pub fn check_rollback(
+    state: &State,
+    service: &ServiceName,
+    action: RolloutAction,
+    namespaces: &BTreeSet<Name>,
+) -> Result<(), ErrorBody> {
+    let namespace = service.namespace().filter(|own| namespaces.contains(*own));
+    let quota = namespace.and_then(|own| state.spec.as_ref()?.namespaces.get(own));
+    let Some((quota, record)) = quota.zip(state.services.get(service)) else { return Ok(()) };
+    let target = match action {
+        RolloutAction::Undo => record.undo_target(),
+        RolloutAction::UndoTo(revision) => Some(revision),
+        _ => None,
+    };
+    let Some(planned) = target.and_then(|revision| record.units.get(&revision)) else { return Ok(()) };
+    match missing_grants(quota, &Rules::default(), &planned.unit).first() {
+        Some(what) => Err(ErrorBody::new(ErrorCode::Forbidden, format!("that revision of {service} {what}"))),
+        None => Ok(()),
+    }
+}
+
 /// Lists what a deployer of `namespaces` declares in their own services and jobs though it would affect others: far too
 /// many replicas, privileges without a grant, and rules that keep away services of other namespaces. One line each, empty if there
 /// is nothing.
@@ -59,7 +85,7 @@ fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<St
         ("job", name, (&job.rules, &job.unit), before.map(|before| (&before.rules, &before.unit)))
     });
     let mut found: Vec<String> = namespaces.iter().filter_map(|own| too_many_replicas(before, after, own)).collect();
-    found.extend(excessive_totals(after, &is_own));
+    found.extend(exceeded_budgets(before, after, namespaces));
     for (kind, name, (rules, unit), before) in services.chain(jobs) {
         if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {
             let quota = name.namespace().and_then(|own| after.namespaces.get(own)).cloned().unwrap_or_default();
@@ -99,29 +125,6 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
     let are_too_many = wanted > most && wanted > before.map_or(0, count);
     are_too_many
         .then(|| format!("namespace {namespace} would have {wanted} replicas, and at most {most} may be declared"))
-}
-
-/// Returns a complaint if a tenant takes much of a limit that validation sets for all tenants together.
-fn excessive_totals(spec: &Spec, is_own: &dyn Fn(&Option<Name>) -> bool) -> Option<String> {
-    const MAX_USED_PORTS: usize = 20_000;
-    const MAX_AMOUNT: u64 = 1 << 53;
-    let replicas = |service: &Service| if service.daemon { spec.node_count() } else { service.most_replicas().into() };
-    let services = spec.services.values().map(|service| (&service.namespace, &service.unit, replicas(service)));
-    let jobs = spec.jobs.values().map(|job| (&job.namespace, &job.unit, 1));
-    let mut used_ports = 0;
-    let mut total = 0_u64;
-    for (_, unit, replicas) in services.chain(jobs).filter(|(namespace, ..)| is_own(namespace)) {
-        used_ports += unit.used_ports.values().map(BTreeMap::len).sum::<usize>();
-        let sizes = unit.volumes.values().filter_map(|volume| volume.size).chain([unit.memory]).map(Bytes::get);
-        let amounts = sizes.chain(unit.resources.values().map(|amount| amount.get())).chain([unit.cpu.millis()]);
-        total = amounts.fold(total, |total, amount| total.saturating_add(amount.saturating_mul(replicas.max(1))));
-    }
-    if used_ports > MAX_USED_PORTS {
-        return Some(format!(
-            "your services and jobs use {used_ports} fixed ports of services; the limit is {MAX_USED_PORTS}"
-        ));
-    }
-    (total > MAX_AMOUNT).then(|| "your services and jobs ask for far more resources than any fleet has".into())
 }
 
 /// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
@@ -168,7 +171,7 @@ fn newly_attracted<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iter
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Affinity, SecretVersion};
+    use icefield_spec::{Affinity, Bytes, SecretVersion};
 
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
@@ -206,7 +209,7 @@ mod tests {
     fn a_service_attracts_those_of_its_authors_namespaces_alone() {
         let sample = Sample::with(&["n1"], &declared(&[]));
         let mut spec = declared(&[]);
-        let traffic = ["shop/api", "bank/vault"].map(|other| (other.parse().unwrap(), icefield_spec::Bytes::new(1)));
+        let traffic = ["shop/api", "bank/vault"].map(|other| (other.parse().unwrap(), Bytes::new(1)));
         spec.services.get_mut("shop/web").unwrap().rules.talks_to = traffic.into();
         assert_eq!(
             overreach(&sample.state, &spec, &BTreeSet::from([name("shop")])),
@@ -245,14 +248,15 @@ mod tests {
         let found = |before, after| overreach(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
         assert_eq!(found(2, 150), [""; 0]);
         let reported = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
-        assert_eq!(found(2, 1_000_000), [reported]);
+        assert_eq!(found(2, 1_000_000)[0], reported);
         assert_eq!(found(2_000, 1_000), [""; 0], "fewer than before are let through");
     }
 
     #[test]
     fn a_tenant_cannot_use_up_the_totals_that_all_share() {
         let sample = Sample::with(&["n1"], &declared(&[]));
-        let greedy: [fn(&mut Unit); 2] = [
+        let greedy: [fn(&mut Unit); 3] = [
+            |unit| unit.env = [("A".into(), "x".repeat(17 << 20))].into(),
             |unit| unit.memory = Bytes::new(1 << 62),
             |unit| {
                 unit.used_ports =

@@ -68,6 +68,20 @@ impl Author {
 }
 
 impl super::State {
+    /// Like [`Author::check_team`], and refuses an environment in the place of a team: as a team, it would have no quota.
+    ///
+    /// # Errors
+    /// `team` is not one of the author's teams.
+    pub fn check_team(&self, team: Option<&Name>, author: &Author) -> Result<(), AccessRefusal> {
+        author.check_team(team)?;
+        let is_environment = |name: &Name| self.team_of(name).is_some_and(|owner| name.as_str() != owner);
+        if author.namespaces.is_empty() || !team.is_some_and(is_environment) {
+            return Ok(());
+        }
+        let allowed = author.namespaces.iter().filter(|name| !is_environment(name)).cloned().collect();
+        Err(AccessRefusal::Team { author: author.who.clone(), allowed, needed: team.cloned() })
+    }
+
     /// Refuses a command about a service outside its author's namespaces.
     pub(super) fn check_namespace_of(&self, service: &ServiceName, author: &Author) -> Result<(), AccessRefusal> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));

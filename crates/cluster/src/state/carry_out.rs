@@ -78,9 +78,11 @@ impl State {
             Command::Apply { spec, .. } if !author.namespaces.is_empty() => {
                 self.with_part(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
             }
-            Command::Declare { declaration, .. } => author.check_team(Some(declaration.name.team())),
-            Command::Repository { name, .. } => author.check_team(Some(&name.team)),
-            Command::Follow { change, .. } => author.check_team(change.declaration.as_ref().map(DeclarationName::team)),
+            Command::Declare { declaration, .. } => self.check_team(Some(declaration.name.team()), author),
+            Command::Repository { name, .. } => self.check_team(Some(&name.team), author),
+            Command::Follow { change, .. } => {
+                self.check_team(change.declaration.as_ref().map(DeclarationName::team), author)
+            }
             Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
             Command::Job { job, .. } => self.check_job(job, author),
             Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),

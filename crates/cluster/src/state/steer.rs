@@ -63,6 +63,16 @@ impl State {
     }
 }
 
+impl ServiceRecord {
+    /// Returns the good revision before the present one.
+    pub(crate) fn undo_target(&self) -> Option<Revision> {
+        match self.rollout.outcome() {
+            RolloutState::Done => self.previous,
+            _ => self.good.filter(|good| *good != self.target),
+        }
+    }
+}
+
 /// Starts another rollout to the declared revision, which has failed or was undone.
 fn retry(
     record: &mut ServiceRecord,
@@ -107,10 +117,7 @@ fn undo(
             let current = RolloutTarget::Revision(undone);
             return Err(RolloutRefusal::AtLastGood { subject: subject(), current });
         }
-        (RolloutState::Done, None) => record.previous,
-        (RolloutState::Progressing | RolloutState::Failed | RolloutState::Superseded, None) => {
-            record.good.filter(|good| *good != undone)
-        }
+        (_, None) => record.undo_target(),
     };
     let Some(to) = to else {
         return Err(RolloutRefusal::NoWayBack { subject: subject(), current: RolloutTarget::Revision(undone) });

@@ -119,7 +119,7 @@ pub(super) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<
 /// Refuses a declaration of another team, one in another team's namespace, and one too many.
 fn check_team(state: &Agreed, name: &DeclarationName, spec: &Spec, author: Option<&Author>) -> Result<(), Failure> {
     if let Some(author) = author {
-        author.check_team(Some(name.team())).map_err(Refusal::from)?;
+        state.check_team(Some(name.team()), author).map_err(Refusal::from)?;
         let environment = name.namespace().ok();
         let allowed = state.with_environments(author.namespaces.clone(), environment.as_ref());
         let used: BTreeSet<&str> = spec.workloads().into_iter().filter_map(|workload| workload.namespace()).collect();

@@ -1,10 +1,10 @@
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use icefield_api::{ErrorCode, RequestKind};
-use serde::Deserialize;
-use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::blocking::blocking;
@@ -44,9 +44,7 @@ impl ParseMemory {
             return Ok(None);
         }
         let text = body.clone();
-        let size = blocking(move || serde_json::from_slice::<ParsedSize>(&text)).await?;
-        // The handler refuses invalid JSON, because it can say what it expects.
-        let Ok(ParsedSize(bytes)) = size else { return Ok(None) };
+        let bytes = blocking(move || parsed_size(&text)).await?;
         let size = bytes.div_ceil(1 << 10);
         if size > MAX_KIB as u64 {
             let message = format!(
@@ -64,71 +62,77 @@ impl ParseMemory {
     }
 }
 
-/// The maximum memory that a JSON text takes once it is parsed, in bytes.
+/// Returns the maximum memory that a JSON text takes once it is parsed, in bytes, without keeping any of it.
 ///
-/// It is computed while reading the text, without keeping any of it.
-struct ParsedSize(u64);
+/// Invalid JSON counts up to the error, since the handler's parser gets that far, too.
+fn parsed_size(text: &[u8]) -> u64 {
+    let total = Cell::new(0);
+    let _ = SizeVisitor(&total).deserialize(&mut serde_json::Deserializer::from_slice(text));
+    total.get()
+}
 
-impl ParsedSize {
+#[derive(Clone, Copy)]
+struct SizeVisitor<'a>(&'a Cell<u64>);
+
+impl SizeVisitor<'_> {
     /// The memory for a value, in bytes. A value is parsed in two steps, each into a list that grows by doubling.
     const VALUE: u64 = 96;
     /// The memory for an object, in bytes. A map with one entry takes up the space for eleven.
     const OBJECT: u64 = 768;
-}
 
-impl<'de> Deserialize<'de> for ParsedSize {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(SizeVisitor)
+    fn add<E>(self, bytes: u64) -> Result<(), E> {
+        self.0.update(|total| total + bytes);
+        Ok(())
     }
 }
 
-struct SizeVisitor;
+impl<'de> DeserializeSeed<'de> for SizeVisitor<'_> {
+    type Value = ();
 
-impl<'de> Visitor<'de> for SizeVisitor {
-    type Value = ParsedSize;
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for SizeVisitor<'_> {
+    type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("any value")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<ParsedSize, E> {
-        Ok(ParsedSize(ParsedSize::VALUE))
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        self.add(Self::VALUE)
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<ParsedSize, E> {
-        Ok(ParsedSize(ParsedSize::VALUE))
+    fn visit_bool<E: Error>(self, _: bool) -> Result<(), E> {
+        self.add(Self::VALUE)
     }
 
-    fn visit_i64<E: Error>(self, _: i64) -> Result<ParsedSize, E> {
-        Ok(ParsedSize(ParsedSize::VALUE))
+    fn visit_i64<E: Error>(self, _: i64) -> Result<(), E> {
+        self.add(Self::VALUE)
     }
 
-    fn visit_u64<E: Error>(self, _: u64) -> Result<ParsedSize, E> {
-        Ok(ParsedSize(ParsedSize::VALUE))
+    fn visit_u64<E: Error>(self, _: u64) -> Result<(), E> {
+        self.add(Self::VALUE)
     }
 
-    fn visit_f64<E: Error>(self, _: f64) -> Result<ParsedSize, E> {
-        Ok(ParsedSize(ParsedSize::VALUE))
+    fn visit_f64<E: Error>(self, _: f64) -> Result<(), E> {
+        self.add(Self::VALUE)
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<ParsedSize, E> {
-        Ok(ParsedSize(ParsedSize::VALUE + text.len() as u64))
+    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
+        self.add(Self::VALUE + text.len() as u64)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<ParsedSize, A::Error> {
-        let mut sum = ParsedSize::VALUE;
-        while let Some(ParsedSize(value)) = list.next_element()? {
-            sum += value;
-        }
-        Ok(ParsedSize(sum))
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
+        while list.next_element_seed(self)?.is_some() {}
+        self.add(Self::VALUE)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<ParsedSize, A::Error> {
-        let mut sum = ParsedSize::OBJECT;
-        while let Some((ParsedSize(key), ParsedSize(value))) = object.next_entry()? {
-            sum += key + value;
-        }
-        Ok(ParsedSize(sum))
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
+        while object.next_entry_seed(self, self)?.is_some() {}
+        self.add(Self::OBJECT)
     }
 }
 
@@ -137,7 +141,7 @@ mod tests {
     use super::*;
 
     fn weight(text: &str) -> u64 {
-        serde_json::from_str::<ParsedSize>(text).unwrap().0
+        parsed_size(text.as_bytes())
     }
 
     #[test]
@@ -147,7 +151,8 @@ mod tests {
         // With some features of serde_json, a fraction is read as an object that has its text.
         assert!(weight("-1.5") >= 96);
         assert_eq!(weight(r#"{"a": {"b": "\n"}}"#), 768 * 2 + 96 * 3 + 3);
-        assert!(serde_json::from_str::<ParsedSize>(&"[".repeat(100_000)).is_err(), "it is not read to any depth");
+        assert_eq!(weight(&"[".repeat(100_000)), 0, "it is not read to any depth");
+        assert_eq!([weight("[1, 2] x"), weight("[1, 2, 3, x")], [96 * 3; 2]);
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{RolloutAction, RolloutAnswer, RolloutHistory, SCHEMA};
+use icefield_cluster::access::check_rollback;
 use icefield_cluster::{Command, view};
 use icefield_spec::ServiceName;
 
@@ -36,9 +37,12 @@ pub(crate) async fn steer(
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let service = named(&*app.state().await?, &service, &namespaces)?;
     let action = body.parse().await?;
-    let prepare = async |state: Arc<icefield_cluster::State>| match state.services.contains_key(&service) {
-        true => Ok(Command::Steer { at: app.clock.now(), service: service.clone(), action }),
-        false => Err(absent(&service)),
+    let prepare = async |state: Arc<icefield_cluster::State>| {
+        if !state.services.contains_key(&service) {
+            return Err(absent(&service));
+        }
+        check_rollback(&state, &service, action, &namespaces)?;
+        Ok(Command::Steer { at: app.clock.now(), service: service.clone(), action })
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;

@@ -62,7 +62,12 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
         app.monitoring.hardware().add(node, hardware, app.clock.now());
     }
     let gateway = |service: &ServiceName| Some((service.clone(), spec.services.get(service)?.gateway.as_deref()?));
-    let gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
+    let mut gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
+    // A team can forge the counts of its own gateway, and must not burn the error budgets of others with them.
+    let team = |service: &ServiceName| spec.declared_by.get(service).map(|declaration| declaration.team());
+    gateways.retain(|name, gateway| {
+        team(name).is_none() || gateway.services().into_iter().all(|backend| team(backend) == team(name))
+    });
     // A node may lie, so it counts only for what its gateways route to.
     let backends: BTreeSet<&ServiceName> = gateways.values().flat_map(|gateway| gateway.services()).collect();
     for (service, routed) in std::mem::take(&mut sample.routed) {

@@ -8,7 +8,7 @@ use icefield_api::{
     ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
     UnplacedReplica,
 };
-use icefield_cluster::access::{Scope, check_overreach};
+use icefield_cluster::access::{Scope, check_overreach, check_request_size};
 use icefield_cluster::state::{ExpectedState, Outdated, Refusal, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
@@ -64,6 +64,7 @@ pub(crate) async fn plan(
     body: JsonBody<ApplyRequest>,
 ) -> Result<Json<PlanReport>, Failure> {
     let mut request = body.parse().await?;
+    check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
@@ -72,7 +73,6 @@ pub(crate) async fn plan(
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
     let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
-    check_overreach(&state, &spec, &namespaces)?;
     let own = spec
         .services
         .iter()
@@ -94,6 +94,7 @@ pub(crate) async fn apply(
     const TURNS: usize = 10;
     let (began, parent) = (app.clock.now(), headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok()));
     let mut request = body.parse().await?;
+    check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     check_telemetry(&state, &request.spec)?;
@@ -122,7 +123,6 @@ pub(crate) async fn apply(
             None => {
                 if state.spec.as_deref() != Some(&*spec) {
                     check_priorities(&state, &spec)?;
-                    check_overreach(&state, &spec, &namespaces)?;
                     check_data(&state, &spec, &request)?;
                     check_plan(&state, Scope::new(&state, &namespaces), expect.as_ref(), &plan, app.clock.now())?;
                 }
@@ -159,9 +159,17 @@ pub(crate) async fn apply(
         if again && turn < TURNS {
             continue;
         }
-        let version = settle(applied)?;
+        let version = settle(redact(applied, &namespaces))?;
         let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.who)));
         return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace }));
+    }
+}
+
+/// Omits for a tenant what was applied since its plan, which names other tenants' users and services.
+fn redact(applied: Applied, namespaces: &BTreeSet<Name>) -> Applied {
+    match applied {
+        Applied::Outdated(Outdated::Spec(_)) if !namespaces.is_empty() => Applied::Outdated(Outdated::Spec(Vec::new())),
+        other => other,
     }
 }
 
@@ -264,6 +272,8 @@ fn report(
     let mut scaled = state.scales.planned(&spec);
     scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
     let spec = resolved(state, spec, namespaces, part)?;
+    // Before the placement, which is expensive for a spec far beyond its limits.
+    check_overreach(state, &spec, namespaces)?;
     let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
     if part.is_some() || !spec.declared_by.is_empty() {
         view::restrict_report(&mut report, state, &spec, part);

@@ -7,6 +7,7 @@ use crate::{FileContent, Name, Run, Unit, file_variable};
 
 /// The largest number of files of a unit.
 const MAX_FILES: usize = 100;
+const MAX_PATH_LEN: usize = 200;
 
 impl<'a> Check<'a> {
     /// Checks the files of a unit. `discovery` has the variables for the services that the unit uses.
@@ -20,6 +21,9 @@ impl<'a> Check<'a> {
         for (file, declared) in &unit.files {
             let at = format!("{at}.{file}");
             self.file_path(&at, file, unit);
+            if file.len() > MAX_PATH_LEN {
+                continue;
+            }
             let folders = file.match_indices('/').map(|(end, _)| &file[..end]);
             if let Some(folder) = folders.into_iter().find(|folder| unit.files.contains_key(*folder)) {
                 let message = format!("{file:?} cannot be in {folder:?}, which is a file, too");
@@ -53,7 +57,7 @@ impl<'a> Check<'a> {
                 && part != ".."
                 && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte))
         };
-        if file.len() > 200 || !relative.unwrap_or(file).split('/').all(allowed) {
+        if file.len() > MAX_PATH_LEN || !relative.unwrap_or(file).split('/').all(allowed) {
             let help = "write it like \"app.toml\" or \"conf/app.toml\": letters, digits, '.', '_', '+', '-'";
             self.report(at, format!("{file:?} is not the path of a file")).help = Some(help.into());
             return;

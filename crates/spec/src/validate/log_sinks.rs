@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use super::Check;
 use crate::{Host, HttpEndpoint, LogSink, Name, ServiceName, ServicePattern, ServiceRef, SinkTarget};
 
@@ -10,11 +12,15 @@ impl<'a> Check<'a> {
     /// Checks the selected log sinks.
     pub(super) fn log_sinks(&mut self, is_checked: &dyn Fn(&ServiceName) -> bool) {
         let sinks = &self.spec.log_sinks;
+        let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
+        for name in sinks.keys() {
+            by_namespace.entry(name.namespace()).or_default().push(name);
+        }
         for (name, sink) in sinks.iter().filter(|(name, _)| is_checked(name)) {
             self.log_sink(name, sink);
-            let own = sinks.keys().filter(|other| other.namespace() == name.namespace());
-            if own.clone().nth(LogSink::MOST) == Some(name) {
-                let message = format!("{} log sinks; at most {} may be", own.count(), LogSink::MOST);
+            let own = &by_namespace[&name.namespace()];
+            if own.get(LogSink::MOST) == Some(&name) {
+                let message = format!("{} log sinks; at most {} may be", own.len(), LogSink::MOST);
                 self.report(format!("log_sinks.{name}.name"), message).help =
                     Some("let one sink get the output of several services".into());
             }

@@ -1,5 +1,7 @@
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::Check;
-use crate::{Dependency, Machine, Rules, Service, SinkTarget, Spec, Unit};
+use crate::{Dependency, Machine, Rules, Service, ServiceName, SinkTarget, Spec, Unit};
 
 /// The largest number of entries in most lists of a declaration. It is far more than people write.
 const MAX_ENTRIES: usize = 1_000;
@@ -42,17 +44,22 @@ impl Check<'_> {
             ("soft_reserve", policy.soft_reserve.len()),
         ];
         self.lists("policy", &lists, MAX_ENTRIES);
+        // The list of ports may itself be too long, which is reported where it is declared.
+        let fixed = |service: &Service| {
+            service.unit.ports.values().take(MAX_ENTRIES).filter(|port| port.number().is_some()).count()
+        };
+        let fixed_ports = spec.services.iter().map(|(name, service)| (name, fixed(service))).collect();
         let mut received = 0_usize;
         for (name, service) in &spec.services {
             let path = format!("services.{name}");
             self.namespace = name.namespace();
-            received = received.saturating_add(self.unit_sizes(&path, &service.unit));
+            received = received.saturating_add(self.unit_sizes(&path, &service.unit, &fixed_ports));
             self.rules_sizes(&path, &service.rules, &service.after);
         }
         for (name, job) in &spec.jobs {
             let path = format!("jobs.{name}");
             self.namespace = name.namespace();
-            received = received.saturating_add(self.unit_sizes(&path, &job.unit));
+            received = received.saturating_add(self.unit_sizes(&path, &job.unit, &fixed_ports));
             self.rules_sizes(&path, &job.rules, &job.after);
         }
         for (name, sink) in &spec.log_sinks {
@@ -71,7 +78,7 @@ impl Check<'_> {
     }
 
     /// Reports the overlong lists of a unit. Returns the number of other services' ports that the unit receives.
-    fn unit_sizes(&mut self, path: &str, unit: &Unit) -> usize {
+    fn unit_sizes(&mut self, path: &str, unit: &Unit, fixed_ports: &BTreeMap<&ServiceName, usize>) -> usize {
         let lists = [
             ("resources", unit.resources.len()),
             ("volumes", unit.volumes.len()),
@@ -82,10 +89,8 @@ impl Check<'_> {
         ];
         self.lists(path, &lists, MAX_ENTRIES);
         self.lists(path, &[("run", unit.run.command().len()), ("uses", unit.uses.len())], MAX_NAMES);
-        let fixed = |service: &Service| service.unit.ports.values().filter(|port| port.number().is_some()).count();
-        let used = unit.uses.iter().take(MAX_NAMES).filter_map(|used| self.spec.services.get(self.find(used)?));
-        // The list of ports may itself be too long, which is reported where it is declared.
-        used.map(|service| fixed(service).min(MAX_ENTRIES)).sum()
+        let uses: BTreeSet<_> = unit.uses.iter().take(MAX_NAMES).collect();
+        uses.into_iter().filter_map(|used| fixed_ports.get(self.find(used)?)).sum()
     }
 
     fn rules_sizes(&mut self, path: &str, rules: &Rules, after: &[Dependency]) {

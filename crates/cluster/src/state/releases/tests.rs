@@ -75,7 +75,8 @@ fn rollbacks_go_further_back_and_skip_what_has_failed() {
 #[test]
 fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
     let mut sample = cluster();
-    for (declaration, is_allowed) in [("shop@staging", true), ("shop@eu", false), ("shop@eu-x", false), ("bank", false)]
+    for (declaration, is_allowed) in
+        [("shop@staging", true), ("shop@eu", false), ("shop@eu-x", false), ("bank", false), ("shop-x", false)]
     {
         let wanted = declaration.parse::<DeclarationName>().unwrap().namespace().unwrap();
         let namespaces = sample.state.with_environments([name("shop")].into(), Some(&wanted));
