@@ -8,8 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Condition, NodeState, ReplicaState, ReplicaStatus, Role, RolloutStatus, SecretValue, ServerStatus, ServiceStatus,
-    Severity,
+    Condition, NodeState, ReplicaState, ReplicaStatus, Role, RolloutStatus, ServerStatus, ServiceStatus, Severity,
 };
 
 /// One server-sent event of the live view. The first one has everything, and later ones what has changed.
@@ -100,32 +99,6 @@ pub struct CallerStatus {
     pub role: Role,
     /// The namespaces that the user may change; all if empty.
     pub namespaces: BTreeSet<Name>,
-}
-
-/// The ways to log in besides a token.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct LoginOptions {
-    /// The address at the provider of OpenID Connect where a login begins, with the client's id; absent without a provider.
-    pub openid: Option<String>,
-}
-
-/// The code with which a provider of OpenID Connect has sent a browser back.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LoginRequest {
-    /// The authorization code.
-    pub code: String,
-    /// The secret whose hash the browser has sent to the provider (RFC 7636).
-    pub verifier: String,
-    /// The address that the browser was sent back to.
-    pub redirect: String,
-}
-
-/// The token of a person who has logged in.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct LoginAnswer {
-    /// The token. It is valid for twelve hours.
-    pub token: SecretValue,
 }
 
 /// Starlark files to evaluate.

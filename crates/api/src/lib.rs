@@ -38,6 +38,7 @@ mod local;
 mod log_entry;
 mod log_index;
 mod log_sink;
+mod login;
 mod mesh;
 mod node;
 mod openapi;
@@ -63,6 +64,7 @@ mod series;
 mod server;
 mod session;
 mod sizes;
+mod sso;
 mod stale;
 mod state_version;
 mod status;
@@ -94,8 +96,7 @@ pub use counters::{
     VolumeCounters,
 };
 pub use dashboard::{
-    CallerStatus, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, LoginAnswer, LoginOptions,
-    LoginRequest, NodeReplicas, ServiceDetail,
+    CallerStatus, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
 pub use declaration::{Declaration, Release, Releases};
 pub use drain::{Bond, DrainFate, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
@@ -122,6 +123,7 @@ pub use local::{admit_local, is_local_url};
 pub use log_entry::{LogEntry, TIMED_LOG};
 pub use log_index::LogIndex;
 pub use log_sink::LogSinkTrouble;
+pub use login::{DeviceAuthorization, LoginGrant, LoginOptions, LoginRequest, LoginResponse, SessionToken};
 pub use mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest};
 pub use node::{NodeAction, NodeAddresses, NodeState};
 pub use openapi::openapi;
@@ -156,6 +158,9 @@ pub use series::{BlockPage, HistoryBlocks, SeriesSource, TimeSeries};
 pub use server::{JoinAnswer, JoinRequest, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
 pub use session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
 pub use sizes::{SizeReason, Sizing};
+pub use sso::{
+    CiProvider, Rights, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
+};
 pub use stale::Stale;
 pub use state_version::StateVersion;
 pub use status::{

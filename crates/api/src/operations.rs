@@ -19,20 +19,20 @@ use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, 
 use crate::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
-    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, DeniedCalls, Done, DrainReport, EndedLogs,
-    EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer, EnrolRequest, EvaluateAnswer, EvaluateRequest, Events,
-    FilePart, FollowRequest, Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History,
-    HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer, JoinRequest,
-    JoinTokenRequest, JoinTokens, Kpis, LoginAnswer, LoginOptions, LoginRequest, NodeAction, NodeAddresses,
-    NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation,
+    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, DeniedCalls, DeviceAuthorization, Done,
+    DrainReport, EndedLogs, EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer, EnrolRequest, EvaluateAnswer,
+    EvaluateRequest, Events, FilePart, FollowRequest, Follows, Forecast, GitCredential, GitUser, Heartbeat,
+    HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer,
+    JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginOptions, LoginRequest, LoginResponse, NodeAction,
+    NodeAddresses, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation,
     PackageProgress, PastGeneration, PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem,
     RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin,
     RegistryLoginRequest, RelayAnswer, RelayBatch, Releases, RenewAnswer, RenewRequest, Replay, Repositories,
     Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep,
     SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest,
     ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
-    ServiceExplanation, SessionRequest, SshKeys, Status, Text, TimeSeries, TrustAnswer, TypedOperation, Unreachable,
-    Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview,
+    ServiceExplanation, SessionRequest, SshKeys, SsoConfig, Status, Text, TimeSeries, TrustAnswer, TypedOperation,
+    Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview,
     VolumeMoveRequest, VolumeRelease, VolumeRemoval, Volumes,
 };
 
@@ -381,9 +381,15 @@ operations! {
     /// Returns the caller's name and rights.
     GetCaller() -> CallerStatus = get("caller", "/v1/caller", Viewer, Read);
     /// Returns the ways to log in besides a token.
-    GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).local().works_for(10);
-    /// Exchanges the code of a provider of OpenID Connect for a token.
-    LogIn(LoginRequest) -> LoginAnswer = post("login", "/v1/login", Anyone, Read).works_for(20).changes_nothing();
+    GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).works_for(20);
+    /// Exchanges an OpenID Connect grant for a short-lived token.
+    LogIn(LoginRequest) -> LoginResponse = post("login", "/v1/login", Anyone, Read).works_for(40).changes_nothing();
+    /// Starts a login with a device code.
+    AuthorizeDevice() -> DeviceAuthorization = post("login-device", "/v1/login/device", Anyone, Read).works_for(30).changes_nothing();
+    /// Returns the single sign-on configuration.
+    GetSso() -> SsoConfig = get("sso", "/v1/sso", Admin, Read);
+    /// Replaces the single sign-on configuration, and ends the sessions of role bindings that it no longer has.
+    SetSso(SsoConfig) -> Done = post("sso-set", "/v1/sso", Admin, Write).works_for(30);
     /// Passes on the messages of agents to the leader.
     Relay(RelayBatch) -> RelayAnswer = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
     /// Waits for changes of the endpoints of some services, and returns them as differences.

@@ -12,7 +12,7 @@ async function beginLogin(provider) {
   sessionStorage.setItem("login", JSON.stringify(begun));
   const challenge = base64url(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(begun.verifier)));
   const url = new URL(provider);
-  const query = { redirect_uri: redirect, state: begun.state, code_challenge: challenge, code_challenge_method: "S256" };
+  const query = { redirect_uri: redirect, state: begun.state, nonce: challenge, code_challenge: challenge, code_challenge_method: "S256" };
   Object.entries(query).forEach(([name, value]) => url.searchParams.set(name, value));
   location.assign(url);
 }
@@ -25,15 +25,16 @@ export async function finishLogin() {
   history.replaceState(null, "", redirect + (begun?.hash ?? ""));
   if (query.get("state") !== begun?.state) throw new Error("this login was not begun here");
   if (!query.has("code")) throw new Error(`the provider has refused the login: ${query.get("error")}`);
-  const { token } = await call("login", { body: { code: query.get("code"), verifier: begun.verifier, redirect } });
+  const grant = { type: "authorization_code", code: query.get("code"), verifier: begun.verifier, redirect_uri: redirect };
+  const { token } = await call("login", { body: { grant } });
   session.token = atob(token);
 }
 
 export function loginPage(problem, onToken) {
   const token = h("input", { id: "token", type: "password", required: true, autocomplete: "current-password", pattern: "\\s*[!-~]+\\s*" });
   const provider = h("div.stack");
-  const offer = ({ openid }) =>
-    fill(provider, openid && h("button.primary", { type: "button", onclick: () => beginLogin(openid) }, `Log in with ${new URL(openid).host}`));
+  const offer = ({ authorization_url: url }) =>
+    fill(provider, url && h("button.primary", { type: "button", onclick: () => beginLogin(url) }, `Log in with ${new URL(url).host}`));
   // A cluster without users does not even tell that.
   call("login").then(offer, (error) => error.status !== 401 && fill(provider, h("p.warn", error.message)));
   const submit = (event) => {

@@ -101,7 +101,7 @@ impl From<ClientError> for CommandError {
                 match body.code {
                     ErrorCode::Unplaced => refused.hint("--allow-unplaced goes on without them"),
                     ErrorCode::Unauthenticated => refused
-                        .hint("`icefield login URL` keeps a token for you, ICEFIELD_TOKEN gives one for this command"),
+                        .hint("log in with `icefield login URL` or `icefield login --sso`, or set ICEFIELD_TOKEN"),
                     ErrorCode::Forbidden => {
                         refused.hint("ask an admin of the cluster for it, or for a token with that role")
                     }

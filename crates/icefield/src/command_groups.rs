@@ -30,7 +30,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
             "xds",
         ],
     ),
-    ("Administer a cluster", &["token", "security", "audit", "backup", "restore", "recover", "ca"]),
+    ("Administer a cluster", &["token", "sso", "security", "audit", "backup", "restore", "recover", "ca"]),
     ("Add-ons (separate programs)", &["kubernetes", "bridge", "nomad", "quantum"]),
 ];
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{Stale, is_local_url};
 use icefield_client::{Client, Http, HttpOptions};
-use icefield_pki::{LocalToken, UserToken, joining_config};
+use icefield_pki::{Fingerprint, LocalToken, UserToken, joining_config};
 use icefield_spec::Timestamp;
 
 use crate::args::{ClusterArgs, StaleArgs};
@@ -93,11 +93,12 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
 
 /// Returns a client that trusts only the authority that the token names.
 pub(crate) fn pinned(urls: Vec<String>, token: &UserToken) -> Client {
-    let http = Http::new(USER_HTTP, Some(joining_config(token.authority())));
-    Client::over(http, urls)
-        .with_token(&token.reveal())
-        .avoiding_removed_servers(token.authority())
-        .on_token_expiry(warn_token_end)
+    anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_end)
+}
+
+/// Returns a client without a token that trusts only the CA with this fingerprint.
+pub(crate) fn anonymous(urls: Vec<String>, ca: Fingerprint) -> Client {
+    Client::over(Http::new(USER_HTTP, Some(joining_config(ca))), urls).avoiding_removed_servers(ca)
 }
 
 /// Parses a user's token.

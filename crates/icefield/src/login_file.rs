@@ -96,6 +96,11 @@ impl LoginFile {
     /// Returns a client that uses only these servers of the cluster.
     pub(crate) fn client_of(self, servers: Vec<String>) -> Client {
         let token = self.token.clone();
+        self.anonymous_client(servers).with_token(&token).on_token_expiry(connect::warn_token_end)
+    }
+
+    /// Like [`Self::client_of`], without the token.
+    pub(crate) fn anonymous_client(self, servers: Vec<String>) -> Client {
         let known = self.servers.clone();
         let policy = PeerPolicy { revoked: self.revoked.clone(), ..PeerPolicy::default() };
         let content =
@@ -109,9 +114,6 @@ impl LoginFile {
             }
         });
         let http = keyring.http(connect::USER_HTTP, ExpectedPeer::Server);
-        Client::over(http, servers)
-            .with_token(&token)
-            .with_keyring(keyring, known)
-            .on_token_expiry(crate::connect::warn_token_end)
+        Client::over(http, servers).with_keyring(keyring, known)
     }
 }

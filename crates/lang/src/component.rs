@@ -1,8 +1,8 @@
 use icefield_infra::{CloudMachine, KubernetesRole, Wsl};
 use icefield_spec::{
     Acme, Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint,
-    Image, Name, NixModule, OpenIdProvider, Package, Port, Prefer, ProcessSettings, RestartPolicy, RouteAction,
-    RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
+    Image, Name, NixModule, Package, Port, Prefer, ProcessSettings, RestartPolicy, RouteAction, RouteAuth, Run,
+    Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
 };
 
 use crate::functions::route::AnyRoute;
@@ -45,7 +45,6 @@ pub(crate) enum Component {
     LogSink(SinkTarget),
     Prometheus(HttpEndpoint),
     Alerts(AlertReceiver),
-    Login(OpenIdProvider),
     Route(AnyRoute),
     /// A redirect or a page.
     Answer(RouteAction),

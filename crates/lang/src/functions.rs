@@ -149,7 +149,6 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &telemetry::PROMETHEUS,
     &telemetry::WEBHOOK,
     &telemetry::EMAIL,
-    &telemetry::OPENID,
     &namespace::NAMESPACE,
     &push::PUSH,
     &placement::PLACEMENT,

@@ -28,6 +28,7 @@ mod extras;
 mod http;
 mod leading;
 mod monitoring;
+mod oidc;
 mod packages;
 mod relay;
 mod restore;

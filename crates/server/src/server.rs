@@ -236,6 +236,7 @@ impl Server {
             monitoring: Monitoring::new(&data, &extras.authorities),
             live: Default::default(),
             logins: Default::default(),
+            discovery: Default::default(),
             evaluation_turn: Default::default(),
             extras,
             templates,

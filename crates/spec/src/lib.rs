@@ -146,7 +146,7 @@ pub use store_path::{InvalidStorePath, StorePath};
 pub use suggest::nearest;
 pub use system_group::{InvalidSystemGroup, SystemGroup};
 pub use system_user::{InvalidSystemUser, SystemUser};
-pub use telemetry::{AlertReceiver, EmailReceiver, OpenIdProvider, Telemetry};
+pub use telemetry::{AlertReceiver, EmailReceiver, Telemetry};
 pub use time_sync::{CLOCK_LABEL, Gps, GpsReceiver, MAX_DRIFT_PPM, Ptp, Pulse, TimeSync, clock_grade, is_interface};
 pub use timestamp::Timestamp;
 pub use unit::Unit;
@@ -159,3 +159,11 @@ pub use volume::{NamedVolume, Volume, VolumeSource};
 
 /// The name of the secret that the SSH host key of the git endpoints is derived from. No spec may name it.
 pub const GIT_HOST_KEY: &str = "icefield-git-host-key";
+
+/// The secret with the OAuth client secret for single sign-on.
+pub const SSO_CLIENT_SECRET: &str = "icefield-sso-client-secret";
+
+/// Returns true if the secret with this name and no namespace belongs to the servers. No declaration can use it.
+pub fn is_reserved_secret(name: &Name) -> bool {
+    *name == GIT_HOST_KEY || *name == SSO_CLIENT_SECRET || name.as_str().starts_with(Acme::SECRET)
+}

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HttpEndpoint, Millis, Name};
 
-/// The settings for metrics, traces and alerts, and the login of the dashboard. Its secrets are those without a namespace.
+/// The settings for metrics, traces and alerts. Its secrets are those without a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
@@ -23,21 +23,11 @@ pub struct Telemetry {
     /// The URL that the leader posts to regularly. Its server raises the alarm when that stops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_mans_switch: Option<HttpEndpoint>,
-    /// The provider by which people log in to the dashboard.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub login: Option<OpenIdProvider>,
 }
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self {
-            every: Millis::new(10_000),
-            export: None,
-            prometheus: None,
-            alerts: Vec::new(),
-            dead_mans_switch: None,
-            login: None,
-        }
+        Self { every: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), dead_mans_switch: None }
     }
 }
 
@@ -46,7 +36,7 @@ impl Telemetry {
     pub fn secrets(&self) -> BTreeSet<&Name> {
         let mut endpoints: Vec<&HttpEndpoint> =
             self.export.iter().chain(&self.prometheus).chain(&self.dead_mans_switch).collect();
-        let mut secrets: BTreeSet<&Name> = self.login.iter().filter_map(|login| login.secret.as_ref()).collect();
+        let mut secrets = BTreeSet::new();
         for receiver in &self.alerts {
             match receiver {
                 AlertReceiver::Webhook { endpoint } => endpoints.push(endpoint),
@@ -90,23 +80,4 @@ pub struct EmailReceiver {
     /// The secret with `USER:PASSWORD` for the mail server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<Name>,
-}
-
-/// A provider of OpenID Connect. Nobody becomes an admin by it, because whoever may change the fleet's file could then do so.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct OpenIdProvider {
-    /// The provider's URL, as its tokens name it.
-    pub issuer: String,
-    /// The id under which the dashboard is registered there.
-    pub client: String,
-    /// The secret with the client's password.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<Name>,
-    /// The people with the role viewer: `anna@example.org`, `*@example.org` or `group:ops`.
-    #[serde(default)]
-    pub viewers: Vec<String>,
-    /// The people with the role deployer for all namespaces, in the same forms.
-    #[serde(default)]
-    pub deployers: Vec<String>,
 }

@@ -46,10 +46,30 @@ fn a_newcomer_finds_why_orders_fail_and_undoes_the_upgrade() {
     cluster.stop();
 }
 
+/// Starts a cluster whose server trusts the certificate that `provider.mjs` uses.
+fn cluster_for_sso() -> SecureCluster {
+    require::programs(&["chromium", "node", "openssl"]);
+    let mut cluster = SecureCluster::start();
+    let arguments = "req -x509 -newkey rsa:2048 -nodes -keyout provider.key -out provider.pem -subj /CN=provider \
+                     -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    let openssl = Command::new("openssl").args(arguments.split(' ')).current_dir(cluster.environment.path("")).output();
+    assert!(openssl.unwrap().status.success());
+    let certificate = cluster.environment.path("provider.pem").display().to_string();
+    cluster.terminate("s1");
+    cluster.server_in("s1", &[], &[("NIX_SSL_CERT_FILE".into(), certificate)].into());
+    cluster.until("the server is back", &["status", "--json"], |_| true);
+    cluster
+}
+
+#[test]
+fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
+    let cluster = cluster_for_sso();
+    run_script("sso.mjs", &cluster.environment, &[&cluster.url("s1")]);
+}
+
 #[test]
 fn people_log_in_get_their_roles_and_run_no_script_of_a_tenant() {
-    require::programs(&["chromium", "node"]);
-    let mut cluster = SecureCluster::start();
+    let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
     run_script("people.mjs", &cluster.environment, &[&cluster.url("s1")]);
 }

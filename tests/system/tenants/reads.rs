@@ -79,3 +79,15 @@ fn the_hash_of_anothers_image_is_not_enough_to_run_it() {
     fleet.apply("shop", r#"boxed("web", replicas = 0)"#);
     assert_eq!(fleet.apply_unit(unit).0, 200);
 }
+
+#[test]
+fn the_response_to_the_removal_of_a_secret_is_scoped() {
+    let fleet = Fleet::start("");
+    fleet.cluster.environment.write("value", "v");
+    for (team, name) in [("bank", CANARY), ("shop", "old"), ("shop", "kept")] {
+        fleet.ok(team, &["secret", "set", name, "--namespace", team, "--file", "value"]);
+    }
+    let response = fleet.curl("shop", "/v1/secrets/old?namespace=shop").args(["--request", "DELETE"]).output().unwrap();
+    let body = String::from_utf8(response.stdout).unwrap();
+    assert!(body.contains("kept") && !body.contains(CANARY), "{body}");
+}

@@ -89,7 +89,7 @@ impl Caller {
                 // A server has the authority's key, so acting for a user gives it no power that it lacks.
                 Identity::Server(name) => match token.and_then(|token| token.strip_prefix(GitUser::ACTING)) {
                     None => Self::Server(name.clone()),
-                    Some(user) => match trust.users.get_key_value(user).filter(|(_, record)| record.is_valid(now)) {
+                    Some(user) => match trust.valid_user(user, now) {
                         Some((name, record)) => {
                             Self::User { name: name.clone(), role: record.role, namespaces: record.namespaces.clone() }
                         }

@@ -113,7 +113,7 @@ pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use traffic::TrafficTable;
 pub use troubles::{TroubleStep, Troubles};
 pub use trust::{
-    Enrolment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, Trust, TrustStep, UserRecord, VALIDITY,
+    Enrolment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord, VALIDITY,
 };
 pub use volumes::{
     MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,

@@ -146,13 +146,14 @@ impl State {
 
     /// Returns the team that `namespace` belongs to, whether it exists or not: `shop` for `shop-staging`.
     ///
-    /// A team is a namespace that the fleet declares, that a token names, or that has declarations. Of `shop` and `shop-eu`,
+    /// A team is a namespace that the fleet declares, that a token or role binding names, or that has declarations. Of `shop` and `shop-eu`,
     /// the second one owns `shop-eu` and `shop-eu-staging`. An environment that exists stays with its team.
     pub fn team_of<'a>(&self, namespace: &'a Name) -> Option<&'a str> {
         let quota = |name: &str| self.spec.as_ref().and_then(|spec| spec.namespaces.get(name));
         let is_team = |name: &&str| {
             quota(name).is_some_and(|quota| quota.team.as_ref().is_none_or(|team| team == name))
                 || self.trust.users.values().any(|user| user.namespaces.contains(*name))
+                || self.trust.sso.namespaces().any(|bound| bound == name)
         };
         let text = namespace.as_str();
         let mut shorter = text.rmatch_indices('-').map(|(at, _)| &text[..at]);

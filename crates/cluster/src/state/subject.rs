@@ -56,6 +56,9 @@ fn subject_of_trust(step: &TrustStep) -> Option<String> {
             let namespaces: Vec<&str> = record.namespaces.iter().map(|namespace| namespace.as_str()).collect();
             format!("token of {name}, {} of {}", record.role, namespaces.join(", "))
         }
+        TrustStep::ConfigureSso { config } => {
+            format!("SSO configuration {}", icefield_spec::Revision::of(config).short())
+        }
         TrustStep::SetSshKeys { name, .. } => format!("SSH keys of {name}"),
         TrustStep::RotateUser { name, .. } | TrustStep::RevokeUser { name } => format!("token of {name}"),
         _ => return None,

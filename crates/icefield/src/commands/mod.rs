@@ -52,6 +52,7 @@ pub(crate) mod secret;
 pub(crate) mod security;
 pub(crate) mod server;
 pub(crate) mod show;
+pub(crate) mod sso;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod upgrade;

@@ -1,4 +1,4 @@
-use icefield_spec::{AlertReceiver, EmailReceiver, HttpEndpoint, Name, OpenIdProvider, SinkTarget, Telemetry};
+use icefield_spec::{AlertReceiver, EmailReceiver, HttpEndpoint, Name, SinkTarget, Telemetry};
 
 use super::log_sink::{HEADERS, endpoint, plain_command};
 use super::secret::secret;
@@ -14,8 +14,7 @@ use crate::report::Report;
 pub(crate) static TELEMETRY: Function = Function {
     doc: FunctionDoc {
         name: "telemetry",
-        summary: "Sets where metrics, traces and alerts go, and how people log in to the dashboard. The cluster measures and keeps \
-                  a history without it.",
+        summary: "Sets where metrics, traces and alerts go. The cluster measures and keeps a history without it.",
         parameters: &[
             optional(
                 "every",
@@ -47,12 +46,6 @@ pub(crate) static TELEMETRY: Function = Function {
                 "None",
                 "The webhook that the leader posts to every 30 s, so that a service outside notices when the whole cluster is gone.",
             ),
-            optional(
-                "login",
-                "openid(\"https://login.example.org\", client = \"icefield\")",
-                "None",
-                "The dashboard's login.",
-            ),
         ],
         example: "telemetry(export = otlp(\"http://10.0.0.9:4318\"), alerts = [webhook(\"https://chat.example.org/hook\")])",
     },
@@ -70,12 +63,6 @@ pub(crate) static TELEMETRY: Function = Function {
             dead_mans_switch: call.field("dead_mans_switch", |arg| {
                 arg.component("made by webhook()", |component| match component {
                     Component::Alerts(AlertReceiver::Webhook { endpoint }) => Some(endpoint),
-                    _ => None,
-                })
-            }),
-            login: call.field("login", |arg| {
-                arg.component("made by openid()", |component| match component {
-                    Component::Login(provider) => Some(provider),
                     _ => None,
                 })
             }),
@@ -142,35 +129,6 @@ pub(crate) static EMAIL: Function = Function {
         let email =
             to.zip(sender).zip(server).map(|((to, sender), server)| EmailReceiver { to, sender, server, login });
         whole(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
-    },
-};
-
-pub(crate) static OPENID: Function = Function {
-    doc: FunctionDoc {
-        name: "openid",
-        summary: "A provider of OpenID Connect by which people log in to the dashboard, for telemetry().",
-        parameters: &[
-            positional("issuer", "\"https://login.example.org\"", "The provider's URL."),
-            required("client", "\"icefield\"", "The id under which the dashboard is registered there."),
-            optional("secret", "secret(\"login\")", "None", "The secret with the client's password."),
-            optional(
-                "viewers",
-                "[\"*@example.org\"]",
-                "[]",
-                "The people who may look: addresses, \"*@DOMAIN\" and \"group:NAME\".",
-            ),
-            optional("deployers", "[\"group:ops\"]", "[]", "The people who may change all namespaces."),
-        ],
-        example: "openid(\"https://login.example.org\", client = \"icefield\", viewers = [\"*@example.org\"])",
-    },
-    call: |call| {
-        let (issuer, client) = (call.field("issuer", |arg| arg.text()), call.field("client", |arg| arg.text()));
-        let secret = call.field("secret", secret_name);
-        let (viewers, deployers) =
-            (call.field_or("viewers", Vec::new(), texts), call.field_or("deployers", Vec::new(), texts));
-        let provider =
-            issuer.zip(client).map(|(issuer, client)| OpenIdProvider { issuer, client, secret, viewers, deployers });
-        whole(call, provider.map(Component::Login))
     },
 };
 

@@ -100,6 +100,8 @@ pub(crate) struct App {
     pub(crate) monitoring: Monitoring,
     pub(crate) live: LiveView,
     pub(crate) logins: Logins,
+    /// The metadata of OpenID providers.
+    pub(crate) discovery: crate::oidc::Discovery,
     /// Locked while files are evaluated.
     pub(crate) evaluation_turn: Arc<Mutex<()>>,
     pub(crate) extras: Extras,

@@ -27,6 +27,10 @@ impl Failure {
         ErrorBody::new(code, message).into()
     }
 
+    pub(crate) fn message(&self) -> &str {
+        &self.body.message
+    }
+
     /// Returns the failure as data, for another server to pass on.
     pub(crate) fn into_body(self) -> ErrorBody {
         self.body

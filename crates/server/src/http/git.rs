@@ -8,12 +8,12 @@ use axum::extract::{Path, State};
 use icefield_api::{
     ErrorCode, EventKind, Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, GitCredential,
     GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, RoundAnswer, RoundStep, SCHEMA,
-    SecretValue,
+    SSO_USER_PREFIX, SecretValue,
 };
 use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::{Refusal, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName};
+use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
 
 use super::app::{App, name, settle};
 use super::body::JsonBody;
@@ -88,6 +88,7 @@ pub(crate) async fn change(
         return Err(Failure::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
     }
     let name = own_repository(&name, &sender)?;
+    app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Refusal::from)?;
     let change: RepositoryChange = body.parse().await?;
     let is_move = matches!(change.step, RepositoryStep::Move { .. });
     let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.who, change };
@@ -136,6 +137,11 @@ pub(crate) async fn set_follow(
     let request: FollowRequest = body.parse().await?;
     request.follow.as_ref().map_or(Ok(()), check_follow)?;
     let user = match &sender.caller {
+        Caller::User { name, .. } if request.follow.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
+            let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
+                           `icefield token create`";
+            return Err(Failure::new(ErrorCode::Forbidden, message));
+        }
         Caller::User { name, .. } => Some(name.clone()),
         _ => None,
     };
@@ -198,7 +204,9 @@ pub(crate) async fn step_round(
 
 /// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
 fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, Failure> {
-    let Some(name) = status.follow.credentials.clone().filter(|name| *name != GIT_HOST_KEY) else { return Ok(None) };
+    let Some(name) = status.follow.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
+        return Ok(None);
+    };
     let id = SecretId { namespace: status.declaration.as_ref().map(|declaration| declaration.team().clone()), name };
     let (Some((_, version)), Some(key)) = (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(failure)?)
     else {

@@ -159,7 +159,7 @@ fn who(caller: &Caller, presented: &Credentials) -> String {
 }
 
 /// Writes a refusal into the audit log, unless there have been too many lately.
-fn audit_refusal(app: &Arc<App>, rejection: &Rejection, author: Author) {
+pub(super) fn audit_refusal(app: &Arc<App>, rejection: &Rejection, author: Author) {
     // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
     let (message, budget) = match rejection {
         Rejection::Forbidden(message) => (message, author.who.clone()),

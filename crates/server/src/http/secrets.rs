@@ -6,14 +6,16 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
     BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
-    SCHEMA, SecretAnswer, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
+    Role, SCHEMA, SecretAnswer, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
 };
 use icefield_cluster::State as Agreed;
 use icefield_cluster::access::{Caller, NewSecretRead};
 use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, view};
 use icefield_pki::SiteCertificate;
-use icefield_spec::{DeclarationName, GatewayTls, Name, ResolvedSpec, SecretVersion, Spec, Timestamp};
+use icefield_spec::{
+    DeclarationName, GatewayTls, Name, ResolvedSpec, SecretVersion, Spec, Timestamp, is_reserved_secret,
+};
 use icefield_vault::{ClusterKey, PublicKey, VaultError};
 use serde::Deserialize;
 
@@ -29,14 +31,29 @@ use crate::vault::seats;
 /// Returns all secrets, without their values.
 pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<SecretList>, Failure> {
     let read = Read::of(&app, &uri).await?;
-    let mut list = view::secrets(&read.state);
-    list.secrets.retain(|secret| sender.scope(&read.state).has_namespace(secret.namespace.as_ref().map(Name::as_str)));
+    let list = visible_secrets(&read.state, &sender);
     Ok(read.answer(list))
+}
+
+fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
+    let mut list = view::secrets(state);
+    list.secrets.retain(|secret| sender.scope(state).has_namespace(secret.namespace.as_ref().map(Name::as_str)));
+    list
+}
+
+/// Refuses a deployer's change of a secret that belongs to the servers.
+fn check_reserved(id: &SecretId, sender: &Sender) -> Result<(), Failure> {
+    let is_deployer = matches!(sender.caller, Caller::User { role: Role::Deployer, .. });
+    if is_deployer && id.namespace.is_none() && is_reserved_secret(&id.name) {
+        return Err(Failure::new(ErrorCode::Forbidden, format!("only an admin can change the secret {id}")));
+    }
+    Ok(())
 }
 
 /// Sets the value of a secret.
 pub(crate) async fn set(
     State(app): State<Arc<App>>,
+    sender: Sender,
     JsonWrite(write, body): JsonWrite<SecretRequest>,
 ) -> Result<Json<SecretAnswer>, Failure> {
     let SecretRequest { name, namespace, value } = body.parse().await?;
@@ -45,6 +62,7 @@ pub(crate) async fn set(
         return Err(Failure::new(ErrorCode::TooLarge, message));
     }
     let id = SecretId { namespace, name };
+    check_reserved(&id, &sender)?;
     let key = key_to_seal_with(&app).await?;
     // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
     let write = write.salted(&*key.salt());
@@ -159,14 +177,16 @@ pub(crate) async fn remove(
     State(app): State<Arc<App>>,
     Path(secret): Path<String>,
     uri: Uri,
+    sender: Sender,
     write: Write,
 ) -> Result<Json<SecretList>, Failure> {
     let SecretRemoval { namespace, force } = query(&uri)?;
     let id = SecretId { namespace, name: name(&secret)? };
+    check_reserved(&id, &sender)?;
     let write = write.reaching(&*app.state().await?, id.namespace.as_ref());
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
-    Ok(Json(view::secrets(&*app.group.state().await)))
+    Ok(Json(visible_secrets(&*app.group.state().await, &sender)))
 }
 
 /// Refuses telemetry that names a secret which is not there.

@@ -12,7 +12,7 @@ use icefield_cluster::Command;
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{JoinRecord, PoolGrant, Refusal, Secret, TrustRefusal, TrustStep, UserRecord};
 use icefield_pki::{Authority, TokenId};
-use icefield_spec::Millis;
+use icefield_spec::{Millis, Name};
 use icefield_vault::AuthorityRecord;
 use serde::Deserialize;
 
@@ -125,12 +125,7 @@ pub(crate) async fn create_token(
 ) -> Result<Json<UserTokens>, Failure> {
     let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
     let state = app.state().await?;
-    if let Some((team, (used, owner))) = namespaces.iter().find_map(|team| Some((team, state.taken_by_team(team)?))) {
-        let message = format!(
-            "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
-        );
-        return Err(Failure::new(ErrorCode::Conflict, message));
-    }
+    namespaces.iter().try_for_each(|team| check_new_team(&state, team))?;
     let now = app.clock.now();
     let secret = Secret::new(token, valid.unwrap_or_default().ends(now));
     let record = UserRecord {
@@ -233,7 +228,16 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
     Ok(Json(AuditLog { schema: SCHEMA, entries }))
 }
 
-async fn change_trust(app: &App, write: &Write, step: TrustStep) -> Result<(), Failure> {
+/// Refuses a team that would take over an environment of another one.
+pub(super) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), Failure> {
+    let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
+    let message = format!(
+        "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
+    );
+    Err(Failure::new(ErrorCode::Conflict, message))
+}
+
+pub(super) async fn change_trust(app: &App, write: &Write, step: TrustStep) -> Result<(), Failure> {
     app.change(write, Command::Trust { at: app.clock.now(), step }).await.map(drop)
 }
 
@@ -274,5 +278,5 @@ fn all_join_tokens(state: &Agreed) -> JoinTokens {
 
 fn all_tokens(app: &App, state: &Agreed) -> UserTokens {
     let now = app.clock.now();
-    UserTokens { schema: SCHEMA, tokens: state.trust.users.iter().map(|(name, user)| user.status(name, now)).collect() }
+    UserTokens { schema: SCHEMA, tokens: state.trust.user_statuses(now) }
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::Check;
-use crate::{AlertReceiver, EmailReceiver, GIT_HOST_KEY, Millis, Name, Objective, OpenIdProvider, Service, Telemetry};
+use crate::{AlertReceiver, EmailReceiver, Millis, Name, Objective, Service, Telemetry, is_reserved_secret};
 
 /// The most receivers of alerts, and the most recipients of one e-mail.
 const MAX_RECEIVERS: usize = 16;
@@ -97,8 +97,7 @@ impl Check<'_> {
         let sinks =
             spec.log_sinks.values().filter(|sink| sink.namespace.is_none()).flat_map(|sink| sink.secret_names());
         let own = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets()).cloned();
-        let is_reserved = |name: &Name| *name == GIT_HOST_KEY || name.as_str().starts_with(crate::Acme::SECRET);
-        if let Some(name) = units.chain(gateways).chain(sinks).chain(own).find(is_reserved) {
+        if let Some(name) = units.chain(gateways).chain(sinks).chain(own).find(is_reserved_secret) {
             self.report("cluster", format!("the secret {name} belongs to the servers, and cannot be used"));
         }
     }
@@ -107,8 +106,7 @@ impl Check<'_> {
     pub(super) fn telemetry(&mut self) {
         self.count_objectives();
         self.reserved_secret();
-        let Some(Telemetry { every, export, prometheus, alerts, dead_mans_switch, login }) =
-            self.spec.telemetry.as_deref()
+        let Some(Telemetry { every, export, prometheus, alerts, dead_mans_switch }) = self.spec.telemetry.as_deref()
         else {
             return;
         };
@@ -136,7 +134,6 @@ impl Check<'_> {
                 }
             }
         }
-        login.iter().for_each(|login| self.login(login));
     }
 
     fn email(&mut self, EmailReceiver { to, sender, server, .. }: &EmailReceiver) {
@@ -159,29 +156,6 @@ impl Check<'_> {
             self.report(at, "a mail server is a URL without a user, like \"smtps://mail.example.org\"").help =
                 Some("give the user and the password as login = secret(\"…\")".into());
         }
-    }
-
-    fn login(&mut self, OpenIdProvider { issuer, client, viewers, deployers, .. }: &OpenIdProvider) {
-        let at = "telemetry.login";
-        if !is_word(issuer) || issuer.contains(['?', '#', '@']) || !OpenIdProvider::is_protected(issuer) {
-            self.report(at, format!("{issuer:?} is not a URL like \"https://login.example.org\""));
-        }
-        if !is_word(client) {
-            self.report(at, format!("{client:?} is not the id of a client"));
-        }
-        for people in
-            viewers.iter().chain(deployers).filter(|people| !people.contains('@') && !people.starts_with("group:"))
-        {
-            self.report(at, format!("{people:?} is none of \"anna@example.org\", \"*@example.org\" and \"group:ops\""));
-        }
-    }
-}
-
-impl OpenIdProvider {
-    /// Returns true if nobody on the network can pose as the server at `url`.
-    pub fn is_protected(url: &str) -> bool {
-        let port = url.strip_prefix("http://127.0.0.1:").and_then(|rest| rest.split('/').next());
-        url.starts_with("https://") || port.is_some_and(|port| port.parse::<u16>().is_ok())
     }
 }
 

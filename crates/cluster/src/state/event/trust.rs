@@ -67,6 +67,8 @@ pub enum TrustEvent {
         /// The user.
         user: Name,
     },
+    /// The single sign-on configuration was replaced.
+    SsoConfigured,
     /// A rotation of the authority started.
     RotationStarted,
     /// A phase of the rotation ended.
@@ -81,7 +83,7 @@ pub enum TrustEvent {
 impl TrustEvent {
     pub(super) fn subject(&self) -> String {
         match self {
-            Self::Founded => "cluster".into(),
+            Self::Founded | Self::SsoConfigured => "cluster".into(),
             Self::JoinTokenCreated { id, .. } | Self::JoinTokenRevoked { id } => format!("join token {id}"),
             Self::Enrolled { machine, .. } | Self::Adopted { machine } | Self::Revoked { machine } => named(machine),
             Self::UserCreated { user, .. }
@@ -105,6 +107,7 @@ impl TrustEvent {
             Self::UserCreated { by, role, .. } => format!("made by {by}, role {role}"),
             Self::SshKeysChanged { .. } => "has other SSH keys".into(),
             Self::UserRotated { .. } => "replaced by a new one".into(),
+            Self::SsoConfigured => "single sign-on configuration applied".into(),
             Self::RotationStarted => "a new one is made known to every machine".into(),
             Self::RotationAdvanced { phase, without } => {
                 let done = match phase {

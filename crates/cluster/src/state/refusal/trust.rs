@@ -142,6 +142,14 @@ pub enum TrustRefusal {
     /// Without this user nobody could administer the cluster.
     #[error("{0} is the only admin; make another one first (`icefield token create NAME --role admin`)")]
     OnlyAdmin(Name),
+    /// Users of single sign-on have no permanent tokens and no SSH keys.
+    #[error(
+        "{0} cannot have a permanent token or SSH keys: names that start with sso- are reserved for single sign-on"
+    )]
+    SsoUser(Name),
+    /// A role binding was removed during a login.
+    #[error("the single sign-on configuration changed during the login; log in again")]
+    SsoChanged,
 }
 
 impl TrustRefusal {
@@ -176,6 +184,8 @@ impl TrustRefusal {
             | Self::UserExists(_)
             | Self::SshKeyTaken(_)
             | Self::TooManyUsers { .. }
+            | Self::SsoUser(_)
+            | Self::SsoChanged
             | Self::OnlyAdmin(_) => ErrorCode::Conflict,
         }
     }

@@ -10,12 +10,14 @@ mod join_token;
 mod pool;
 mod revoked;
 mod rotation;
+mod sso;
 mod step;
 mod user_token;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use icefield_api::{RotationPhase, TrustRevisions};
+use icefield_api::{RotationPhase, SsoConfig, TrustRevisions};
 use icefield_pki::{Bundle, Fingerprint, Identity, Revocations, TokenId};
 use icefield_spec::{Name, Timestamp};
 use icefield_vault::AuthorityRecord;
@@ -24,6 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use self::enrolment::{Enrolment, Renewal, VALIDITY};
 pub use self::join_token::{JoinRecord, JoinTokenUse};
 pub use self::pool::PoolGrant;
+pub use self::sso::SsoSession;
 pub use self::step::TrustStep;
 pub use self::user_token::{Secret, UserRecord};
 
@@ -46,6 +49,12 @@ pub struct Trust {
     pub join_tokens: BTreeMap<TokenId, JoinRecord>,
     /// The users and their tokens, by name.
     pub users: BTreeMap<Name, UserRecord>,
+    /// The single sign-on configuration.
+    #[serde(default)]
+    pub sso: Arc<SsoConfig>,
+    /// The single sign-on sessions, by the ID of their token.
+    #[serde(default, skip_serializing_if = "imbl::OrdMap::is_empty")]
+    pub sessions: imbl::OrdMap<TokenId, SsoSession>,
     /// The machines that belong to the cluster.
     pub enrolled: imbl::OrdMap<Identity, Enrolment>,
     /// The revoked certificates, until they expire.

@@ -55,7 +55,7 @@ impl Trust {
     /// authority.
     pub(crate) fn drop_authority(&mut self) {
         let users = std::mem::take(&mut self.users);
-        *self = Self { users, ..Self::default() };
+        *self = Self { users, sso: Arc::clone(&self.sso), ..Self::default() };
     }
 
     /// Returns true from when the authority was dropped until there is another authority.

@@ -1,14 +1,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use icefield_api::{RotationPhase, SshKey};
+use icefield_api::{RotationPhase, SshKey, SsoConfig};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use icefield_vault::AuthorityRecord;
 use serde::{Deserialize, Serialize};
 
 use super::enrolment::Report;
-use super::{JoinRecord, Renewal, Secret, Trust, UserRecord};
+use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
 use crate::state::event::{EventDetails, TrustEvent};
 use crate::state::{Effect, Refusal, SecretRefusal, State, TrustRefusal, Unknown};
 
@@ -110,6 +110,18 @@ pub enum TrustStep {
     RevokeUser {
         /// The user.
         name: Name,
+    },
+    /// Replaces the single sign-on configuration.
+    ConfigureSso {
+        /// The configuration.
+        config: Box<SsoConfig>,
+    },
+    /// Records a login through single sign-on.
+    OpenSession {
+        /// The ID of the session's token.
+        id: TokenId,
+        /// The session.
+        session: Box<SsoSession>,
     },
     /// Starts a rotation of the authority.
     Rotate {
@@ -225,6 +237,14 @@ impl Trust {
             TrustStep::RevokeUser { name } => {
                 self.revoke_user(&name)?;
                 TrustEvent::UserRevoked { user: name }
+            }
+            TrustStep::ConfigureSso { config } => {
+                self.configure_sso(*config);
+                TrustEvent::SsoConfigured
+            }
+            TrustStep::OpenSession { id, session } => {
+                self.open_session(at, id, *session)?;
+                return Ok(StepOutcome::Changed);
             }
             TrustStep::Rotate { authority, until } => {
                 self.rotate(*authority, until)?;

@@ -1,6 +1,6 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{Role, SshKey, TokenProof, UserTokenStatus};
+use icefield_api::{Role, SSO_USER_PREFIX, SshKey, TokenProof, UserTokenStatus};
 use icefield_pki::{Fingerprint, TokenHash, TokenId, UserToken};
 use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -80,6 +80,14 @@ impl Trust {
     /// # Errors
     /// The token is unknown, or has expired.
     pub fn user(&self, token: &UserToken, now: Timestamp) -> Result<(&Name, &UserRecord), &'static str> {
+        if let Some(session) = self.sessions.get(&token.id())
+            && session.record.secrets.iter().any(|secret| token.verify(&secret.hash))
+        {
+            if !session.record.is_valid(now) {
+                return Err("this session has expired; log in again");
+            }
+            return Ok((&session.user, &session.record));
+        }
         let known = self.users.iter().find_map(|(name, record)| {
             let secret = record.secrets.iter().find(|secret| secret.id == token.id())?;
             token.verify(&secret.hash).then_some((name, record, secret))
@@ -87,18 +95,40 @@ impl Trust {
         match known {
             Some((name, record, secret)) if secret.is_good(now) => Ok((name, record)),
             Some(_) => Err("this token has ended; ask an admin for a new one"),
-            None => Err("this token is not known here: it was revoked, or is another cluster's"),
+            None => {
+                Err("this token is not known here: it was revoked, its session has expired, or it is another cluster's")
+            }
         }
     }
 
-    /// Returns the time when a valid token expires; `None` if it does not expire or is not
-    /// valid.
+    /// Returns the user with this name, if it has a valid token or session.
+    pub fn valid_user(&self, name: &str, now: Timestamp) -> Option<(&Name, &UserRecord)> {
+        let sessions = self.sessions.values().map(|session| (&session.user, &session.record));
+        let mut candidates = self.users.get_key_value(name).into_iter().chain(sessions);
+        candidates.find(|(user, record)| user.as_str() == name && record.is_valid(now))
+    }
+
+    /// Describes the permanent users, and then those with a valid session.
+    pub fn user_statuses(&self, now: Timestamp) -> Vec<UserTokenStatus> {
+        let mut logged_in = BTreeMap::<&Name, UserTokenStatus>::new();
+        for session in self.sessions.values().filter(|session| session.record.is_valid(now)) {
+            let status = session.record.status(&session.user, now);
+            logged_in.entry(&session.user).and_modify(|known| known.secrets.extend(&status.secrets)).or_insert(status);
+        }
+        self.users.iter().map(|(name, user)| user.status(name, now)).chain(logged_in.into_values()).collect()
+    }
+
+    /// Returns the time when a permanent user's valid token expires, if it does. Sessions are short by design, and get no warning.
     pub fn user_token_ends(&self, token: &UserToken, now: Timestamp) -> Option<Timestamp> {
+        if self.sessions.contains_key(&token.id()) {
+            return None;
+        }
         let (_, record) = self.user(token, now).ok()?;
         record.secrets.iter().find(|secret| secret.id == token.id())?.expires
     }
 
     pub(super) fn create_user(&mut self, at: Timestamp, name: Name, record: UserRecord) -> Result<(), TrustRefusal> {
+        check_permanent(&name)?;
         if self.users.contains_key(&name) {
             return Err(TrustRefusal::UserExists(name));
         }
@@ -119,6 +149,7 @@ impl Trust {
 
     /// Replaces the SSH keys of a user.
     pub(super) fn set_ssh_keys(&mut self, name: &Name, keys: BTreeSet<SshKey>) -> Result<(), Refusal> {
+        check_permanent(name)?;
         self.check_keys(name, &keys)?;
         self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?.ssh_keys = keys;
         Ok(())
@@ -138,6 +169,7 @@ impl Trust {
         next: Secret,
         overlap: Millis,
     ) -> Result<(), Refusal> {
+        check_permanent(name)?;
         self.check_free(std::slice::from_ref(&next))?;
         let record = self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?;
         record.secrets.retain(|secret| secret.is_good(at));
@@ -151,6 +183,9 @@ impl Trust {
     }
 
     pub(super) fn revoke_user(&mut self, name: &Name) -> Result<(), Refusal> {
+        if self.end_sessions(|session| session.user == *name) > 0 {
+            return Ok(());
+        }
         let admins = self.users.iter().filter(|(other, record)| *other != name && record.role == Role::Admin).count();
         let record = self.users.get(name).ok_or_else(|| Unknown::User(name.clone()))?;
         if record.role == Role::Admin && admins == 0 {
@@ -160,11 +195,20 @@ impl Trust {
         Ok(())
     }
 
-    fn check_free(&self, secrets: &[Secret]) -> Result<(), TrustRefusal> {
-        let mut known = self.users.values().flat_map(|record| &record.secrets);
-        match known.any(|known| secrets.iter().any(|secret| secret.id == known.id)) {
-            true => Err(TrustRefusal::TokenIdTaken),
-            false => Ok(()),
+    pub(super) fn check_free(&self, secrets: &[Secret]) -> Result<(), TrustRefusal> {
+        for secret in secrets {
+            let mut known = self.users.values().flat_map(|record| &record.secrets);
+            if self.sessions.contains_key(&secret.id) || known.any(|known| known.id == secret.id) {
+                return Err(TrustRefusal::TokenIdTaken);
+            }
         }
+        Ok(())
     }
+}
+
+fn check_permanent(name: &Name) -> Result<(), TrustRefusal> {
+    if name.as_str().starts_with(SSO_USER_PREFIX) {
+        return Err(TrustRefusal::SsoUser(name.clone()));
+    }
+    Ok(())
 }

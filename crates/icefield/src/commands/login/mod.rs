@@ -1,3 +1,6 @@
+mod browser;
+mod sso;
+
 use std::io::{IsTerminal as _, Read as _};
 
 use clap::Args;
@@ -8,19 +11,21 @@ use crate::command_error::CommandError;
 use crate::login_file::LoginFile;
 use crate::{connect, output};
 
-/// Logs in to a cluster: keeps your token for later commands
+/// Logs in to a cluster, with a token or single sign-on
 ///
 /// The token is read from standard input if neither --token nor ICEFIELD_TOKEN gives one. A terminal asks for it, and does not
 /// show what you type. If the input is empty, the token of your present login is used again. The token, the servers' URLs and
 /// the cluster's certificates are kept in cluster.json in $ICEFIELD_HOME or ~/.config/icefield. Only you can read that file.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// The URL of any server; several may be given, separated by commas
-    #[arg(required = true, value_delimiter = ',', value_name = "URL")]
+    /// The URL of any server; several may be given, separated by commas. Single sign-on defaults to those of your last login
+    #[arg(required_unless_present = "flow", value_delimiter = ',', value_name = "URL")]
     urls: Vec<String>,
     /// The token. Others on this machine may see it on the command line; standard input is safer
     #[arg(long, env = "ICEFIELD_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
+    #[command(flatten)]
+    sso: sso::SsoLoginArgs,
 }
 
 pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
@@ -31,6 +36,9 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
         );
     }
     let login = LoginFile::load()?;
+    if arguments.sso.is_requested() {
+        return sso::run(&arguments.sso, urls, login).map(|()| 0);
+    }
     let text = match &arguments.token {
         Some(token) => token.clone(),
         None if std::io::stdin().is_terminal() => ask_for_token(login.is_some())?,
