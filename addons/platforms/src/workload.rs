@@ -109,31 +109,67 @@ pub struct Variables {
     /// The values, in which the platform may still have to replace references.
     pub values: BTreeMap<String, String>,
     /// The function that keeps the platform from seeing references in a text.
-    pub escape: fn(&str) -> String,
+    escape: fn(&str) -> String,
+    /// The unit's own variables, not yet escaped.
+    declared: BTreeMap<String, Vec<Segment>>,
+}
+
+#[derive(Clone)]
+enum Segment {
+    Literal(String),
+    /// A text in the notation of the platform.
+    Native(String),
 }
 
 impl Variables {
+    /// Starts with values in the notation of the platform. `escape` keeps the platform from seeing references in a text.
+    pub fn new(values: BTreeMap<String, String>, escape: fn(&str) -> String) -> Self {
+        Self { values, escape, declared: BTreeMap::new() }
+    }
+
     /// Replaces the references in an argument or a value. Validation has made sure that all are known.
     pub fn expand(&self, text: &str) -> String {
-        let Ok(pieces) = pieces(text) else { return (self.escape)(text) };
-        let (mut result, mut literal) = (String::new(), String::new());
-        for piece in pieces {
-            match piece {
-                // An escape may depend on the next character, which may be in the next piece.
-                Piece::Text(text) => literal += text,
-                Piece::Variable(name) => {
-                    result += &(self.escape)(&std::mem::take(&mut literal));
-                    result += self.values.get(name).map_or("", String::as_str);
-                }
-            }
-        }
-        result + &(self.escape)(&literal)
+        self.render(&self.segments(text))
     }
 
     /// Adds the variables that a unit declares, which may refer to those that are here already.
     pub fn add_declared(&mut self, unit: &Unit) {
-        let declared: Vec<_> = unit.env.iter().map(|(name, value)| (name.clone(), self.expand(value))).collect();
-        self.values.extend(declared);
+        self.declared = unit.env.iter().map(|(name, value)| (name.clone(), self.segments(value))).collect();
+        for (name, segments) in &self.declared {
+            let value = self.render(segments);
+            self.values.insert(name.clone(), value);
+        }
+    }
+
+    fn segments(&self, text: &str) -> Vec<Segment> {
+        let Ok(pieces) = pieces(text) else { return vec![Segment::Literal(text.into())] };
+        let mut segments = Vec::new();
+        for piece in pieces {
+            match piece {
+                Piece::Text(text) => segments.push(Segment::Literal(text.into())),
+                Piece::Variable(name) => match self.declared.get(name) {
+                    Some(declared) => segments.extend_from_slice(declared),
+                    None => segments.extend(self.values.get(name).cloned().map(Segment::Native)),
+                },
+            }
+        }
+        segments
+    }
+
+    /// Escapes adjacent literals together: one may end with `$` and the next start with `{`.
+    fn render(&self, segments: &[Segment]) -> String {
+        let mut result = String::new();
+        let mut literal = String::new();
+        for segment in segments {
+            match segment {
+                Segment::Literal(text) => literal += text,
+                Segment::Native(text) => {
+                    result += &(self.escape)(&std::mem::take(&mut literal));
+                    result += text;
+                }
+            }
+        }
+        result + &(self.escape)(&literal)
     }
 }
 
@@ -197,7 +233,7 @@ impl Workload<'_> {
                 *value = peers.first().map(|peer| peer.address.clone()).unwrap_or_default();
             }
         }
-        let mut all = Variables { values: given.clone(), escape: str::to_owned };
+        let mut all = Variables::new(given.clone(), str::to_owned);
         all.add_declared(self.unit);
         let data =
             TemplateData { endpoints: facts.peers.clone(), ..TemplateData::of(self.unit, &context, &all.values) };

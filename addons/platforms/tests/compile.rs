@@ -139,6 +139,18 @@ fn admits(policy: &Object, principal: &str, call: &Call<'_>, sees_requests: bool
 
 proptest! {
     #[test]
+    fn arguments_are_escaped_after_expansion(first in "[${}(a]{0,3}", second in "[${}(a]{0,3}") {
+        let [a, b] = [&first, &second].map(|text| text.replace('$', "$$"));
+        let spec = spec(&format!(r#"cluster("c"); service("s", run = container("a", ["<${{A}}${{B}}>"]), env = {{"A": "{a}", "B": "{b}"}})"#)).resolve();
+        let argument = format!("<{first}{second}>");
+        let kubernetes = format!("{:?}", compile(&spec, None).unwrap().files());
+        prop_assert!(kubernetes.contains(&argument.replace('$', "$$")), "{}", kubernetes);
+        let nomad = format!("{:?}", icefield_nomad::jobs::compile(&spec, &packages()).unwrap().files());
+        let escaped = argument.replace("${", "$${");
+        prop_assert!(nomad.contains(&escaped), "{}", nomad);
+    }
+
+    #[test]
     fn istio_admits_exactly_the_calls_that_the_rules_do(
         rules in prop::collection::vec((0..3_usize, prop::option::of(0..2_usize), prop::sample::subsequence(vec!["GET", "POST"], 0..2), prop::sample::subsequence(vec!["/a", "/a/*", "/*", "/b/c"], 0..3)), 0..4),
         (caller, port, method, path) in (0..4_usize, 0..2_usize, "GET|POST|PUT", "/(a|a/|a/b|ab|b|b/c|b/c/d)?"),

@@ -87,7 +87,7 @@ impl Compiler<'_> {
     ) -> Variables {
         let unit = workload.unit;
         let escape = |text: &str| text.replace('$', "$$");
-        let mut variables = Variables { values: given, escape };
+        let mut variables = Variables::new(given, escape);
         variables.values.values_mut().for_each(|value| *value = escape(value));
         let has_index = matches!(workload.kind, WorkloadKind::Service(service) if is_stateful(service));
         let index = if has_index { "metadata.labels['apps.kubernetes.io/pod-index']" } else { "metadata.name" };

@@ -117,7 +117,7 @@ impl JobWriter<'_> {
         task: &mut api::Task,
     ) -> Variables {
         let unit = workload.unit;
-        let mut variables = Variables { values: given, escape: |text| text.replace("${", "$${") };
+        let mut variables = Variables::new(given, |text| text.replace("${", "$${"));
         let mut set = |name: &str, value: String| variables.values.insert(name.to_owned(), value);
         set("ICEFIELD_INDEX", "${NOMAD_ALLOC_INDEX}".into());
         set("ICEFIELD_NODE", "${node.unique.name}".into());
