@@ -148,7 +148,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     // Users and machines of another cluster are not accepted.
     let other = SecureCluster::start();
     let foreign = other.token(&["token", "create", "vera", "--role", "viewer"]);
-    refused(&cluster.run_as(&foreign, &["status"]), "does not belong to the authority that the token names");
+    refused(&cluster.run_as(&foreign, &["status"]), "does not belong to the authority that the token or --ca names");
     let (status, body) = get_as(&cluster.data("n1"), &other.url("s1"));
     assert!(status == 0 && body.contains("InvalidCertificate"), "{status} {body}");
 

@@ -1,6 +1,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use data_encoding::BASE64;
 use icefield_spec::{Name, SecretVersion, ServiceName, Timestamp};
@@ -10,7 +11,7 @@ use zeroize::Zeroizing;
 
 /// The value of a secret. It is never printed, is sent in base64, and its memory is cleared when it is dropped.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SecretValue(Zeroizing<Vec<u8>>);
+pub struct SecretValue(Arc<Zeroizing<Vec<u8>>>);
 
 impl SecretValue {
     /// The longest value, in bytes.
@@ -29,7 +30,7 @@ impl SecretValue {
 
 impl From<Vec<u8>> for SecretValue {
     fn from(bytes: Vec<u8>) -> Self {
-        Self(Zeroizing::new(bytes))
+        Self(Arc::new(Zeroizing::new(bytes)))
     }
 }
 

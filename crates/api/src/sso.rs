@@ -15,6 +15,20 @@ use crate::Role;
 /// The prefix of the names of users who log in through single sign-on. No other user's name has it.
 pub const SSO_USER_PREFIX: &str = "sso-";
 
+/// Claims that anybody with an account at Google, GitHub or GitLab can get with the value that a binding asks for.
+const OPEN_CLAIMS: [&str; 10] = [
+    "iss",
+    "aud",
+    "email_verified",
+    "ref",
+    "ref_path",
+    "ref_protected",
+    "ref_type",
+    "environment",
+    "event_name",
+    "workflow",
+];
+
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 
@@ -205,13 +219,12 @@ impl RoleBinding {
     }
 
     fn validate(&self) -> Result<(), &'static str> {
-        // Anybody can get a token with any audience from GitHub, and an account at Google.
-        if self
-            .claims
-            .iter()
-            .all(|(name, pattern)| pattern == "*" || matches!(name.trim_start_matches('/'), "iss" | "aud"))
-        {
-            return Err("it matches every identity of the provider; require a claim such as groups, email or sub");
+        let is_open =
+            |(name, pattern): (&String, &String)| pattern == "*" || OPEN_CLAIMS.contains(&name.trim_start_matches('/'));
+        if self.claims.iter().all(is_open) {
+            return Err(
+                "every identity of the provider can match it; require a claim such as groups, email, sub or repository",
+            );
         }
         if self.claims.values().any(|pattern| pattern.is_empty() || pattern.matches('*').count() > 1) {
             return Err("a claim's value cannot be empty, and has at most one *");
@@ -307,7 +320,7 @@ mod tests {
     fn a_slip_in_a_binding_does_not_widen_it() {
         for (binding, error) in [
             (json!({"claims": {}, "role": "viewer"}), "every identity"),
-            (json!({"claims": {"sub": "*", "aud": "ice"}, "role": "viewer"}), "every identity"),
+            (json!({"claims": {"sub": "*", "ref": "main"}, "role": "viewer"}), "every identity"),
             (json!({"claims": {"sub": "**"}, "role": "viewer"}), "at most one"),
             (json!({"claims": {"sub": "a"}, "role": "deployer", "namespaces": []}), "is empty"),
             (json!({"claims": {"sub": "a"}, "role": "deployer", "namespaces": null}), "null"),

@@ -111,6 +111,9 @@ await setSecret("job", "shop");
 await configure(CONFIG.replace("heads/main", "heads/release"));
 await assert.rejects(setSecret("job", "shop"), /revoked/);
 await as("bert", ["status"]);
+// Bert's session as a viewer ends with the one as a deployer.
+await icefield("token", "revoke", (await icefield("token", "list")).match(/(sso-bert-\w+) +deployer/)[1]);
+await assert.rejects(as("bert", ["status"]), /revoked/);
 
 const audit = await icefield("audit", "-n", "100");
 assert.match(audit, /refused: no role binding matches mallory/);

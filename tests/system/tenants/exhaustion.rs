@@ -114,13 +114,37 @@ fn huge_keys_are_rejected_without_quadratic_work() {
     let fleet = Fleet::start("");
     let run = json!({"kind": "exec", "command": [format!("${}", "A".repeat(64))]});
     let file = json!({"mode": "0644", "content": {"kind": "text", "text": ""}});
-    for (unit, expected) in [
-        (json!({"run": run, "files": {"/".repeat(3 << 20): file}}), 422),
-        (json!({"run": run, "env": {"A".repeat(3 << 20): ""}}), 422),
-        (json!({"run": run, "env": {"A": "a".repeat(5 << 20)}}), 413),
+    for unit in [
+        json!({"run": run, "files": {"/".repeat(3 << 20): file}}),
+        json!({"run": run, "env": {"A".repeat(3 << 20): "$B".repeat(65_000)}}),
+        json!({"run": run, "env": {"A": "a".repeat(5 << 20)}}),
     ] {
-        assert_eq!(fleet.apply_unit(unit).0, expected);
+        assert_eq!(fleet.apply_unit(unit).0, 413);
     }
+}
+
+#[test]
+fn terminating_replicas_do_not_pile_up() {
+    let fleet = Fleet::start("");
+    let slow = |name, drain| format!(r#"program("{name}", ports = {{"p": 9000 + len("{name}")}}, drain = "{drain}")"#);
+    fleet.assert_rejected(&slow("a", "1h"), "of drain and stop_grace");
+    for name in ["a", "bb"] {
+        fleet.submit(&slow(name, "5m"));
+        wait_for("the start", || fleet.exec("shop", name, "echo up") == "up\n");
+    }
+    fleet.submit(&slow("ccc", "5m"));
+    fleet.until_status_has("shop", "terminating replicas");
+    fleet.apply("bank", r#"program("db")"#);
+}
+
+#[test]
+fn a_tenant_cannot_move_anothers_service_into_the_fleets_declaration() {
+    let fleet = Fleet::start(r#"namespace("bank")"#);
+    fleet.apply("bank", r#"program("db", replicas = 0)"#);
+    let mut spec = fleet.spec("bank");
+    spec["declared_by"] = json!({});
+    let (status, body) = fleet.request("shop", "/v1/apply", Some(&json!({"spec": spec, "take_over": true})));
+    assert!(status == 403 && body.contains("the owner of bank/db"), "{status}: {body}");
 }
 
 #[test]
@@ -139,12 +163,14 @@ fn leases_on_declared_files_do_not_freeze_the_agent() {
 }
 
 #[test]
-fn files_with_secrets_cannot_fill_the_shared_tmpfs() {
+fn secrets_cannot_fill_the_shared_tmpfs() {
     let fleet = Fleet::start("");
-    fleet.cluster.environment.write("value", "v");
-    fleet.ok("shop", &["secret", "set", "key", "--namespace", "shop", "--file", "value"]);
+    fleet.cluster.environment.write("value", &"v".repeat(30_000));
+    fleet.ok("shop", &["secret", "set", "key", "--file", "value"]);
     fleet.apply("shop", r#"program("web", files = [file("key", content = secret("key"))])"#);
     assert_has(&fleet.exec("shop", "web", "chmod u+w $FILE_KEY"), &["Read-only"]);
     fleet.submit(r#"program("big", files = [file("key", content = secret("key")), file("a", content = "a" * 900000)], memory = "8MiB")"#);
     fleet.until_status_has("shop", "a sixteenth of its memory");
+    fleet.submit(r#"program("env", env = {"V%d" % n: secret("key") for n in range(1000)})"#);
+    fleet.until_status_has("shop", "its secret variables exceed");
 }

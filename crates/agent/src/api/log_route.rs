@@ -7,6 +7,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use futures_util::future::OptionFuture;
 use futures_util::stream::unfold;
 use futures_util::{Stream, TryStreamExt as _};
 use icefield_api::{ErrorCode, LogEntry, TIMED_LOG};
@@ -64,9 +65,11 @@ pub(super) async fn logs(
             return error_response(ErrorCode::Invalid, message);
         }
     };
-    let grep = match query.grep.as_deref().map(LineFilter::compile).transpose() {
+    // Even a short pattern takes long to compile if it has case-insensitive Unicode classes.
+    let compile = |pattern: String| search(move || LineFilter::compile(&pattern).map_err(io::Error::other));
+    let grep = match OptionFuture::from(query.grep.clone().map(compile)).await.transpose() {
         Ok(grep) => grep,
-        Err(message) => return error_response(ErrorCode::Invalid, message),
+        Err(error) => return error_response(ErrorCode::Invalid, error.to_string()),
     };
     let replica = home.replica(&id);
     let is_here = replica.root().is_dir();

@@ -20,3 +20,9 @@ pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
 pub(crate) use run::{NumberedRunEvent, Run, RunEvent};
 pub(crate) use supervisor::{await_end, await_ready, launch};
 pub(crate) use watch::{RunWatch, pidfd};
+
+/// Returns the key by which a node accounts for a tenant. It does not know the teams, but their environments start with their name
+/// and a hyphen.
+pub(crate) fn team(service: &icefield_spec::ServiceName) -> Option<&str> {
+    service.namespace()?.split('-').next()
+}

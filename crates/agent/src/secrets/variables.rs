@@ -6,12 +6,14 @@ use std::path::Path;
 
 use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
-use icefield_spec::{Name, Unit};
+use icefield_spec::{Bytes, Name, Unit};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::data::Home;
 use crate::shim::SecretVariables;
+
+const MAX_SIZE: u64 = 1 << 20;
 
 /// The values of secret variables, by name.
 pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
@@ -19,29 +21,44 @@ pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
 /// Returns the names of a replica's secret variables and their values, if it has any.
 ///
 /// # Errors
-/// A secret is no text.
+/// A secret is no text, or the values are too large together.
 pub(crate) fn secret_variables(
     home: &Home,
     id: &ReplicaId,
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,
-) -> Result<Option<(SecretVariables, SecretTexts)>, NotText> {
+) -> Result<Option<(SecretVariables, SecretTexts)>, SecretVariableError> {
     if unit.secret_env.is_empty() {
         return Ok(None);
     }
+    // They pass through the tmpfs that all tenants share, as JSON of up to six times their size.
+    let limit =
+        Bytes::new(if id.service.namespace().is_some() { MAX_SIZE.min(unit.memory.get() / 128) } else { MAX_SIZE });
+    let sizes =
+        unit.secret_env.iter().filter_map(|(name, secret)| Some(name.len() + values.get(secret)?.reveal().len()));
+    if sizes.sum::<usize>() as u64 > limit.get() {
+        return Err(SecretVariableError::TooLarge { limit });
+    }
     let value = |(variable, secret): (&String, &Name)| {
-        let value = values.get(secret).and_then(SecretValue::text).ok_or_else(|| NotText(secret.clone()))?;
+        let value = values
+            .get(secret)
+            .and_then(SecretValue::text)
+            .ok_or_else(|| SecretVariableError::NotText(secret.clone()))?;
         Ok((variable.clone(), SecretText(Zeroizing::new(value.to_owned()))))
     };
-    let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, NotText>>()?;
+    let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
     let file = home.private_of(id).join("variables.json");
     Ok(Some((SecretVariables { names: variables.keys().cloned().collect(), file }, variables)))
 }
 
-/// The error for a secret whose value cannot be a variable.
+/// The reason why secrets cannot be variables.
 #[derive(Debug, thiserror::Error)]
-#[error("the secret {0} is no text, so it cannot be a variable; give it to the program as a file")]
-pub(crate) struct NotText(Name);
+pub(crate) enum SecretVariableError {
+    #[error("the secret {0} is no text, so it cannot be a variable; give it to the program as a file")]
+    NotText(Name),
+    #[error("its secret variables exceed {limit}; give large secrets to the program as files")]
+    TooLarge { limit: Bytes },
+}
 
 /// Writes variables to an environment file for systemd, with `prefix` before their names.
 pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTexts) -> io::Result<()> {

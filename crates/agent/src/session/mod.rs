@@ -44,6 +44,7 @@ use self::replica::{RunningReplica, SessionError};
 use self::volumes::{VolumeAction, VolumeTransfer};
 use crate::api::error_response;
 use crate::data::Home;
+use crate::replica::team;
 use crate::volumes::VolumeHolds;
 
 /// The largest number of sessions on a node.
@@ -77,10 +78,6 @@ struct Sessions {
 impl Sessions {
     /// Admits a session, which counts until the result is dropped. No team gets more than half of the node's.
     fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, String> {
-        /// A node does not know the teams, but their environments start with their name and a hyphen.
-        fn team(service: &ServiceName) -> Option<&str> {
-            service.namespace()?.split('-').next()
-        }
         let mut open = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|other| Arc::strong_count(other) > 1);
         if open.len() >= SESSIONS {

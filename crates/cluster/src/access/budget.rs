@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::{ApplyRequest, ErrorBody, ErrorCode};
 use icefield_spec::{Bytes, Name, Objective, Service, ServiceName, Spec};
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::State;
 
 const MAX_REQUEST_SIZE: u64 = 4 << 20;
+/// Validation copies the keys on the path to a problem, once for each problem.
+const MAX_KEY_LEN: usize = 512;
 
 /// Refuses an oversized spec from a deployer of `namespaces`, before any time is spent on validating it.
 ///
@@ -20,10 +23,13 @@ pub fn check_request_size(state: &State, request: &ApplyRequest, namespaces: &BT
     }
     // A tenant in the fleet's file sends all of that file.
     let fleet = if request.declaration.is_none() { json_size(&state.spec) } else { 0 };
-    if json_size(&request.spec) <= fleet + MAX_REQUEST_SIZE {
+    let message = if json_size(&request.spec) > fleet + MAX_REQUEST_SIZE {
+        format!("the spec is larger than {}; put large files into a package", Bytes::new(MAX_REQUEST_SIZE))
+    } else if serde_json::to_value(&request.spec).is_ok_and(|spec| has_long_key(&spec)) {
+        format!("a name in the spec is longer than {MAX_KEY_LEN} bytes")
+    } else {
         return Ok(());
-    }
-    let message = format!("the spec is larger than {}; put large files into a package", Bytes::new(MAX_REQUEST_SIZE));
+    };
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }
 
@@ -37,6 +43,9 @@ pub(super) fn exceeded_budgets(before: Option<&Spec>, after: &Spec, namespaces: 
         ("replicas", old.replicas, new.replicas, after.max_replicas() / 10 + u64::from(granted)),
         ("objectives", old.objectives, new.objectives, Objective::PER_NAMESPACE.max(Objective::MOST / 4) as u64),
         ("uses of fixed ports", old.used_ports, new.used_ports, 20_000),
+        // A node has 12,000 dynamic ports, and mesh addresses for 4,096 services.
+        ("dynamic ports in one replica", old.dynamic_ports, new.dynamic_ports, 32),
+        ("different services in uses", old.used_services, new.used_services, 1_000),
         ("units of resources", old.resources, new.resources, 1 << 53),
         ("bytes of specs", old.bytes, new.bytes, 16 << 20),
     ];
@@ -52,6 +61,8 @@ struct Usage {
     replicas: u64,
     objectives: u64,
     used_ports: u64,
+    dynamic_ports: u64,
+    used_services: u64,
     /// The sum over all kinds of resources, each in its base unit. It is limited only so that no total can overflow.
     resources: u64,
     bytes: u64,
@@ -71,15 +82,21 @@ impl Usage {
             bytes: json_size(&(&services, &jobs, &sinks)),
             ..Self::default()
         };
-        let units = services.iter().map(|service| (&service.unit, replicas(service).max(1)));
-        for (unit, replicas) in units.chain(jobs.iter().map(|job| (&job.unit, 1))) {
+        let gateways = services.iter().filter_map(|service| service.gateway.as_ref());
+        let routed: BTreeSet<_> = gateways.flat_map(|gateway| gateway.services()).collect();
+        let mut used = BTreeSet::new();
+        let units = services.iter().map(|service| (&service.namespace, &service.unit, replicas(service).max(1)));
+        for (namespace, unit, replicas) in units.chain(jobs.iter().map(|job| (&job.namespace, &job.unit, 1))) {
+            used.extend(unit.uses.iter().map(|service| (namespace, service)));
+            let dynamic_ports = unit.ports.values().filter(|port| port.number().is_none()).count();
+            usage.dynamic_ports = usage.dynamic_ports.max(dynamic_ports as u64);
             usage.used_ports += unit.used_ports.values().map(|ports| ports.len() as u64).sum::<u64>();
             let sizes = unit.volumes.values().filter_map(|volume| volume.size).chain([unit.memory]).map(Bytes::get);
             for amount in sizes.chain(unit.resources.values().map(|amount| amount.get())).chain([unit.cpu.millis()]) {
                 usage.resources = usage.resources.saturating_add(amount.saturating_mul(replicas));
             }
         }
-        usage
+        Self { used_services: (used.len() + routed.len()) as u64, ..usage }
     }
 }
 
@@ -90,4 +107,12 @@ fn owned<'a, T>(all: &'a BTreeMap<ServiceName, T>, namespaces: &BTreeSet<Name>) 
 
 fn json_size(value: &impl Serialize) -> u64 {
     serde_json::to_vec(value).map_or(0, |json| json.len() as u64)
+}
+
+fn has_long_key(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.iter().any(|(key, value)| key.len() > MAX_KEY_LEN || has_long_key(value)),
+        Value::Array(items) => items.iter().any(has_long_key),
+        _ => false,
+    }
 }

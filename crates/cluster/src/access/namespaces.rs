@@ -23,9 +23,15 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         push,
         telemetry,
         mesh,
-        declared_by: _,
+        declared_by,
     } = after;
-    let mut found = Vec::new();
+    // Alone, so that the result does not confirm a guess of another team's spec.
+    let taken = differing(&before.declared_by, declared_by);
+    let taken = taken.filter(|name| !name.namespace().is_some_and(|own| namespaces.contains(own)));
+    let mut found: Vec<String> = taken.map(|name| format!("the owner of {name}")).collect();
+    if !found.is_empty() {
+        return found;
+    }
     if before.cluster != *cluster {
         found.push(format!("the cluster's name {cluster}"));
     }

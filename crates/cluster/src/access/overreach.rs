@@ -1,10 +1,12 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
-use icefield_spec::{Name, Quota, Rules, Run, ServiceName, Spec, Unit, Volume};
+use icefield_spec::{Millis, Name, Quota, Rules, Run, ServiceName, Spec, Unit, Volume};
 
 use super::budget::exceeded_budgets;
 use crate::State;
+
+const MAX_SHUTDOWN: Millis = Millis::new(360_000);
 
 /// Refuses a spec that affects services which a deployer of `namespaces` may not change. `namespaces` is empty for an
 /// author who may change all of them.
@@ -142,6 +144,12 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
             if matches!(unit.run, Run::Nixos { .. }) { "NixOS modules".into() } else { format!("the {privilege}") };
         missing.push(format!("has {what}, which needs namespace(privileged = True)"));
     }
+    // A terminating replica keeps its ports and memory, which the leader has already given to others.
+    if unit.drain.get().saturating_add(unit.stop_grace.get()) > MAX_SHUTDOWN.get() && !quota.privileged {
+        missing.push(format!(
+            "has more than {MAX_SHUTDOWN} of drain and stop_grace, which needs namespace(privileged = True)"
+        ));
+    }
     for taint in rules.tolerate.iter().filter(|taint| !quota.taints.contains(*taint)) {
         missing.push(format!("tolerates a taint, which needs namespace(taints = [{taint:?}])"));
     }
@@ -255,7 +263,11 @@ mod tests {
     #[test]
     fn a_tenant_cannot_use_up_the_totals_that_all_share() {
         let sample = Sample::with(&["n1"], &declared(&[]));
-        let greedy: [fn(&mut Unit); 3] = [
+        let greedy: [fn(&mut Unit); 5] = [
+            |unit| {
+                unit.ports = (0..33).map(|number| (name(&format!("p{number}")), icefield_spec::Port::Dynamic)).collect()
+            },
+            |unit| unit.uses = (0..1_001).map(|number| name(&format!("s{number}"))).collect(),
             |unit| unit.env = [("A".into(), "x".repeat(17 << 20))].into(),
             |unit| unit.memory = Bytes::new(1 << 62),
             |unit| {

@@ -2,7 +2,9 @@ use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use icefield_api::operations::GetCaller;
 use icefield_api::{SecretRequest, SecretValue};
+use icefield_client::Client;
 use icefield_spec::{Name, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs};
@@ -27,7 +29,7 @@ enum SecretCommand {
     Set {
         /// The secret's name
         name: Name,
-        /// The namespace whose services may use it; without one, only services without a namespace may
+        /// The namespace whose services may use it; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
         /// The file with the value; every byte counts
@@ -58,7 +60,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
         match &arguments.command {
             SecretCommand::Set { name, namespace, file } => {
                 let value = value(file.as_ref())?;
-                let request = SecretRequest { name: name.clone(), namespace: namespace.clone(), value };
+                let namespace = or_own(&client, namespace.clone()).await?;
+                let request = SecretRequest { name: name.clone(), namespace, value };
                 let answer = client.set_secret(&request).await?;
                 let version = answer.version;
                 let of = |what: &str, names: &[ServiceName]| match names {
@@ -85,12 +88,24 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                 }
             }
             SecretCommand::Rm { name, namespace, force } => {
+                let namespace = or_own(&client, namespace.clone()).await?;
                 client.remove_secret(name, namespace.as_ref(), *force).await?;
                 output::line(&format!("{name} is gone"))?;
             }
         }
         Ok(0)
     })
+}
+
+/// Returns `namespace`, or else the team of a caller who has only one.
+async fn or_own(client: &Client, namespace: Option<Name>) -> Result<Option<Name>, CommandError> {
+    if namespace.is_some() {
+        return Ok(namespace);
+    }
+    let mut own = client.call(GetCaller, [], &()).await?.namespaces;
+    let Some(team) = own.pop_first() else { return Ok(None) };
+    let are_environments = own.iter().all(|other| other.as_str().starts_with(&format!("{team}-")));
+    Ok(are_environments.then_some(team))
 }
 
 /// Reads the value to set.

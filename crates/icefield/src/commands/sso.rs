@@ -9,7 +9,7 @@ use icefield_client::Client;
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
-use crate::{connect, output};
+use crate::{connect, output, render};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
@@ -44,7 +44,15 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SsoArgs) -> Result<u8, Comm
                 let config = read(file)?;
                 // First, because the change may end the admin's own session.
                 let commands = login_commands(&client, &config).await?;
+                let old = client.call(GetSso, [], &()).await?.binding_ids();
                 client.call(SetSso, [], &config).await?;
+                match old.difference(&config.binding_ids()).count() {
+                    0 => {}
+                    gone => output::line(&format!(
+                        "ended the sessions of {}",
+                        render::count(gone as u64, "changed or removed binding")
+                    ))?,
+                }
                 output::print(&format!("single sign-on configured\n{commands}"))?;
             }
             SsoCommand::Show { json } => {

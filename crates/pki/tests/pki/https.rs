@@ -90,7 +90,7 @@ async fn reqwest_says_why_it_refuses() {
     let url = serve(server_config(&shop.bundle, &shop.credential(server("s1")))).await;
     let error = get(joining_config(other.authority.fingerprint()), &url).await.unwrap_err();
     let text = explain(&error).unwrap();
-    assert!(text.contains("does not belong to the authority that the token names"), "{text}");
+    assert!(text.contains("does not belong to the authority that the token or --ca names"), "{text}");
 
     let n1 = shop.credential(node("n1"));
     let text = async |config| explain(&get(config, &url).await.unwrap_err()).unwrap();

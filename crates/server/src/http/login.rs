@@ -134,8 +134,8 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
     };
     let role = request.role;
     let (rights, bindings) = issuer.rights(&claims, role).ok_or_else(|| no_binding(issuer, &claims, role))?;
-    let user = if is_ci { ci_user(&rights, &bindings) } else { person(&claims, &rights) }?;
-    let session = open_session(app, issuer, user, rights, bindings).await?;
+    let identity = if is_ci { Identity::ci(&rights, &bindings) } else { Identity::person(&claims) };
+    let session = open_session(app, issuer, &identity, rights, bindings).await?;
     let subject = Line::from(format!("{} at {}", display_name(&claims), issuer.url));
     let author = Author {
         who: format!("user {}", session.user),
@@ -159,7 +159,7 @@ async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<User
 async fn open_session(
     app: &App,
     issuer: TrustedIssuer<'_>,
-    user: Name,
+    identity: &Identity,
     rights: Rights,
     bindings: BTreeSet<Revision>,
 ) -> Result<SessionToken, Failure> {
@@ -168,6 +168,7 @@ async fn open_session(
         .map_err(|error| Failure::new(ErrorCode::Internal, format!("cannot generate a token: {error}")))?;
     let at = app.clock.now();
     let expires = at + issuer.ttl;
+    let user = identity.user(&rights)?;
     let record = UserRecord {
         role: rights.role,
         namespaces: rights.namespaces.clone(),
@@ -176,7 +177,7 @@ async fn open_session(
         by: issuer.url.into(),
         ssh_keys: BTreeSet::new(),
     };
-    let session = SsoSession { user: user.clone(), record, bindings }.into();
+    let session = SsoSession { user: user.clone(), identity: identity.hash, record, bindings }.into();
     settle(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
     Ok(SessionToken { token: token.reveal().into_bytes().into(), user, rights, expires })
 }
@@ -190,7 +191,14 @@ fn no_binding(issuer: TrustedIssuer<'_>, claims: &Value, role: Option<Role>) -> 
     };
     let tested: Vec<String> = issuer.tested_claims(claims).into_iter().map(describe).collect();
     let role = role.map_or_else(|| "role".into(), |role| role.to_string());
-    let message = format!("no {role} binding matches {}: {}", display_name(claims), tested.join(", "));
+    let mut who = display_name(claims).to_owned();
+    let label = Identity::person(claims).label;
+    if label != who {
+        who += &format!(" (unverified: {label})");
+    }
+    let received: Vec<&str> = claims.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+    let message =
+        format!("no {role} binding matches {who}: {}; claims received: {}", tested.join(", "), received.join(" "));
     Failure::new(ErrorCode::Forbidden, Line::from(message))
 }
 
@@ -202,23 +210,32 @@ fn display_name(claims: &Value) -> &str {
     }
 }
 
-/// Returns the user of a person. It differs with the rights, because the git endpoint acts for a user by name.
-fn person(claims: &Value, rights: &Rights) -> Result<Name, Failure> {
-    let label = ["email", "preferred_username", "sub"].iter().find_map(|name| claims[name].as_str());
-    user_name(label.unwrap_or_default(), Revision::of(&(&claims["iss"], &claims["sub"], rights)))
+/// A person, or the CI jobs of some role bindings.
+struct Identity {
+    /// Only for readers: people may be able to choose it.
+    label: String,
+    hash: Revision,
 }
 
-/// Returns the user of all CI jobs that match the same bindings. With a user for each subject, a tenant could multiply its per-user
-/// limits by creating branches.
-fn ci_user(rights: &Rights, bindings: &BTreeSet<Revision>) -> Result<Name, Failure> {
-    let team = rights.namespaces.first().map(Name::as_str).unwrap_or_default();
-    user_name(&format!("ci-{team}"), Revision::of(&(bindings, rights)))
-}
+impl Identity {
+    fn person(claims: &Value) -> Self {
+        let label = ["email", "preferred_username", "sub"].iter().find_map(|name| claims[name].as_str());
+        Self { label: label.unwrap_or_default().into(), hash: Revision::of(&(&claims["iss"], &claims["sub"])) }
+    }
 
-fn user_name(label: &str, identity: Revision) -> Result<Name, Failure> {
-    let label = label.chars().take_while(|letter| *letter != '@').take(24);
-    let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
-    name(&format!("{SSO_USER_PREFIX}{}-{}", label.trim_matches('-').to_ascii_lowercase(), &identity.to_string()[..16]))
+    /// With an identity for each subject, a tenant could multiply its per-user limits by creating branches.
+    fn ci(rights: &Rights, bindings: &BTreeSet<Revision>) -> Self {
+        let team = rights.namespaces.first().map(Name::as_str).unwrap_or_default();
+        Self { label: format!("ci-{team}"), hash: Revision::of(bindings) }
+    }
+
+    /// Returns the user name. It differs with the rights, because the git endpoint acts for a user by name.
+    fn user(&self, rights: &Rights) -> Result<Name, Failure> {
+        let label = self.label.chars().take_while(|letter| *letter != '@').take(24);
+        let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
+        let hash = Revision::of(&(self.hash, rights)).to_string();
+        name(&format!("{SSO_USER_PREFIX}{}-{}", label.trim_matches('-').to_ascii_lowercase(), &hash[..16]))
+    }
 }
 
 impl From<OidcError> for Failure {
@@ -242,8 +259,9 @@ mod tests {
     #[test]
     fn any_subject_has_a_name_that_differs_with_the_rights() {
         for subject in ["", "@", "ünï", "repo:Acme/shop:ref:refs/heads/main", &"x".repeat(255)] {
-            let [viewer, deployer] = [Role::Viewer, Role::Deployer]
-                .map(|role| person(&json!({"sub": subject}), &Rights { role, namespaces: BTreeSet::new() }).unwrap());
+            let [viewer, deployer] = [Role::Viewer, Role::Deployer].map(|role| {
+                Identity::person(&json!({"sub": subject})).user(&Rights { role, namespaces: BTreeSet::new() }).unwrap()
+            });
             assert_ne!(viewer, deployer);
         }
     }

@@ -102,6 +102,10 @@ pub(crate) async fn apply(
     check_stored(&app, &request.spec).await?;
     let write = write.reaching(&state, namespace(&request).as_ref());
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
+    if !namespaces.is_empty() {
+        // A tenant's invalid spec never gets the lock: finding many problems takes long.
+        whole_spec(&state, &request, write.author().as_ref())?;
+    }
     // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
     let _alone = if is_shared(&state, &request) { Some(app.apply_turn.lock().await) } else { None };
     let mut turn = 0;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use icefield_api::{DeviceAuthorization, TrustedIssuer, UserProvider};
 use icefield_client::{read_body, send_untrusted};
+use icefield_spec::SSO_CLIENT_SECRET;
 use openidconnect::core::{CoreClient, CoreDeviceAuthorizationResponse, CoreGenderClaim, CoreTokenResponse};
 use openidconnect::{
     AsyncHttpClient, AuthType, AuthorizationCode, ClientId, ClientSecret, EndpointNotSet, EndpointSet, ErrorResponse,
@@ -186,7 +187,13 @@ fn seconds(duration: Duration) -> u16 {
 impl<T: ErrorResponse + 'static> From<RequestTokenError<OutsideError, T>> for OidcError {
     fn from(error: RequestTokenError<OutsideError, T>) -> Self {
         match error {
-            RequestTokenError::ServerResponse(response) => Self::Rejected(response.to_string()),
+            RequestTokenError::ServerResponse(response) => {
+                let mut message = response.to_string();
+                if message.starts_with("invalid_client") || message.starts_with("unauthorized_client") {
+                    message += &format!("; check client_id, the client's grants, and the secret {SSO_CLIENT_SECRET}");
+                }
+                Self::Rejected(message)
+            }
             error => Self::Provider(describe(&error)),
         }
     }

@@ -16,7 +16,7 @@ pub(crate) use self::id_token::{select_provider, verify};
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum OidcError {
     /// The provider is unreachable, misconfigured or lacks a feature.
-    #[error("cannot use the OpenID provider: {0}")]
+    #[error("the server cannot use the OpenID provider: {0}")]
     Provider(String),
     /// The provider rejected the request.
     #[error("the OpenID provider rejected the login: {0}")]

@@ -18,6 +18,8 @@ pub(super) const MAX_SESSIONS_PER_USER: usize = 500;
 pub struct SsoSession {
     /// The user. All sessions with one name have the same identity and rights.
     pub user: Name,
+    /// A hash of the identity at the provider. A person has a user for each set of rights.
+    pub identity: Revision,
     /// The rights, and one token.
     pub record: UserRecord,
     /// The IDs of the role bindings that granted the rights.
@@ -42,14 +44,13 @@ impl Trust {
         Ok(())
     }
 
-    /// Ends the sessions that `select` picks, and returns their number.
-    pub(super) fn end_sessions(&mut self, select: impl Fn(&SsoSession) -> bool) -> usize {
+    /// Ends the sessions that `select` picks.
+    pub(super) fn end_sessions(&mut self, select: impl Fn(&SsoSession) -> bool) {
         let ids: Vec<TokenId> =
             self.sessions.iter().filter(|(_, session)| select(session)).map(|(id, _)| *id).collect();
         for id in &ids {
             self.sessions.remove(id);
         }
-        ids.len()
     }
 
     fn make_room_for(&mut self, user: &Name) {

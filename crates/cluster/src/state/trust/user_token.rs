@@ -183,7 +183,10 @@ impl Trust {
     }
 
     pub(super) fn revoke_user(&mut self, name: &Name) -> Result<(), Refusal> {
-        if self.end_sessions(|session| session.user == *name) > 0 {
+        if let Some(identity) =
+            self.sessions.values().find(|session| session.user == *name).map(|session| session.identity)
+        {
+            self.end_sessions(|session| session.identity == identity);
             return Ok(());
         }
         let admins = self.users.iter().filter(|(other, record)| *other != name && record.role == Role::Admin).count();

@@ -1,5 +1,5 @@
 use icefield_api::SsoConfig;
-use icefield_spec::Millis;
+use icefield_spec::{Millis, Revision};
 use serde_json::json;
 
 use super::*;
@@ -64,8 +64,12 @@ fn sessions_are_bounded_and_end_with_their_role_binding() {
             by: "https://ci".into(),
             ssh_keys: Default::default(),
         };
-        let session =
-            SsoSession { user: name(&format!("sso-{team}")), record, bindings: config(&[team]).binding_ids() };
+        let session = SsoSession {
+            user: name(&format!("sso-{team}")),
+            identity: Revision::of(team),
+            record,
+            bindings: config(&[team]).binding_ids(),
+        };
         (TrustStep::OpenSession { id: token.id(), session: session.into() }, token)
     };
     let log_in = |cluster: &mut Cluster, team: &str| {
