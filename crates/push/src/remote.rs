@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::Read;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use icefield_api::{BranchName, CommitId, Follow, SecretValue};
@@ -29,6 +27,21 @@ remote() {
   git -c credential.helper="$helper" -c http.lowSpeedLimit=1000 -c http.lowSpeedTime=30 -c core.bigFileThreshold=1m \
     -c fetch.fsckObjects=true -c gc.autoDetach=false -c maintenance.autoDetach=false "$@"
 }
+"#;
+
+/// Prints the first of the commits in `$2` that no signer has signed, or else `signed`. Its input has the signers' keys.
+const VERIFY: &str = r#"set -e
+export GIT_DIR=/work/repository GIT_NO_REPLACE_OBJECTS=1 GNUPGHOME=/tmp/keys
+mkdir -m 700 "$GNUPGHOME"
+cd "$GNUPGHOME"
+cat > all
+grep '^signer ' all > ssh || true
+printf 'no-autostart\nno-auto-key-retrieve\n' > gpg.conf
+if grep -v '^signer ' all > pgp; then gpg --batch --quiet --import pgp; fi
+for commit in $2; do
+  git -c gpg.ssh.allowedSignersFile="$PWD/ssh" -c gpg.x509.program=false verify-commit "$commit" || exec echo "$commit"
+done
+echo signed
 "#;
 
 /// The most new commits whose signatures are checked in one round.
@@ -82,8 +95,20 @@ impl<'a> Remote<'a> {
             .map_err(|_| PushError::Git { what: "fetch the branch", output: "it names no SHA-1 commit".into() })
     }
 
-    /// Runs a script in the sandbox, with the URL as `$1` and `argument` as `$2`.
+    /// Runs a script that talks to the repository.
     fn run(&self, script: &str, argument: &str, what: &'static str) -> Result<String, PushError> {
+        let login = self.credentials.map_or(&[][..], SecretValue::reveal);
+        self.run_sandboxed(&format!("{LOG_IN}{script}"), argument, login, what)
+    }
+
+    /// Runs a script in the sandbox, with the URL as `$1` and `argument` as `$2`.
+    fn run_sandboxed(
+        &self,
+        script: &str,
+        argument: &str,
+        input: &[u8],
+        what: &'static str,
+    ) -> Result<String, PushError> {
         let scratch = self.session.new_path("scratch");
         let (settings, policy, stop) = (self.settings, self.policy, &*self.session.stop);
         let sandbox = Sandbox {
@@ -95,8 +120,7 @@ impl<'a> Remote<'a> {
             scratch: &scratch,
             stop,
         };
-        let command =
-            ["sh", "-c", &format!("{LOG_IN}{script}"), "sh", self.follow.url.as_str(), argument].map(OsString::from);
+        let command = ["sh", "-c", script, "sh", self.follow.url.as_str(), argument].map(OsString::from);
         let errors = Mutex::new(Vec::new());
         let on_line = |line: &str| {
             let mut errors = errors.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,9 +128,8 @@ impl<'a> Remote<'a> {
                 errors.push(line.trim_start_matches("fatal: ").to_owned());
             }
         };
-        let login = self.credentials.map_or(&[][..], SecretValue::reveal);
         let read = |output: &mut dyn Read| std::io::read_to_string(output.take(1_000));
-        match sandbox.run(&command, login, &on_line, read)? {
+        match sandbox.run(&command, input, &on_line, read)? {
             (output, true) => Ok(output?),
             (_, false) => Err(PushError::Git { what, output: errors.into_inner().unwrap_or_default().join("\n") }),
         }
@@ -142,36 +165,19 @@ impl<'a> Remote<'a> {
                 "there are more than {SIGNED} new commits; run `icefield follow` again"
             )));
         }
-        let keys = self.write_keys()?;
-        let signers = format!("gpg.ssh.allowedSignersFile={}", keys.join("signers").display());
-        for commit in commits.lines() {
-            let mut command =
-                self.git.command(["-c", &signers, "-c", "gpg.x509.program=false", "verify-commit", commit]);
-            command.env("GNUPGHOME", &keys);
-            if run(command, &[], "verify").is_err() {
-                return Err(PushError::refused(format!("commit {} is not signed by one of the signers", &commit[..8])));
+        // A tenant chooses the keys and the signatures, and a kilobyte of either can keep GnuPG busy for hours.
+        let entry = |key: &String| {
+            if key.starts_with("-----BEGIN PGP") {
+                format!("{key}\n")
+            } else {
+                format!("signer namespaces=\"git\" {}\n", key.trim())
             }
+        };
+        let keys: String = self.follow.signers.iter().map(entry).collect();
+        match self.run_sandboxed(VERIFY, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
+            "signed" => Ok(()),
+            commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by one of the signers"))),
         }
-        Ok(())
-    }
-
-    /// Writes the signers' keys into a new folder, for `ssh-keygen` and for GnuPG.
-    fn write_keys(&self) -> Result<PathBuf, PushError> {
-        let folder = self.session.new_path("keys");
-        fs::DirBuilder::new().mode(0o700).create(&folder)?;
-        let (pgp, ssh): (Vec<&String>, Vec<&String>) =
-            self.follow.signers.iter().partition(|key| key.starts_with("-----BEGIN PGP"));
-        fs::write(
-            folder.join("signers"),
-            ssh.iter().map(|key| format!("signer namespaces=\"git\" {key}\n")).collect::<String>(),
-        )?;
-        fs::write(folder.join("gpg.conf"), "no-autostart\nno-auto-key-retrieve\n")?;
-        for key in pgp {
-            let mut import = Command::new("gpg");
-            import.args(["--batch", "--import"]).env("GNUPGHOME", &folder);
-            run(import, key.as_bytes(), "use the OpenPGP keys (Debian: apt install gnupg)")?;
-        }
-        Ok(folder)
     }
 
     /// Pushes a commit after `parent` with these files to `branch`, in the place of what was there. The same changes give the

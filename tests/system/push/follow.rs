@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{assert_has, declaring};
 use crate::common::git::Pusher;
 use crate::common::secure::wait_for;
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, request, service};
+use crate::common::{DevCluster, PATIENCE, TestEnvironment, output, request, service};
 
 /// A `git daemon` that serves a person's repository.
 struct Forge {
@@ -206,6 +206,24 @@ fn every_new_commit_of_the_fleet_must_be_signed() {
     anna.ok(&["reset", "-q", "--hard", &first]);
     assert_has(&following.round("failed"), &["does not come after"]);
     assert_eq!(environment.ok(["logs", "web", "-n", "1"]), "two\n");
+
+    require::programs(&["gpg", "gpg-agent"]);
+    // The path of the agent's socket must be short.
+    let keyring = tempfile::tempdir_in("/tmp").unwrap();
+    let gpg =
+        |script: &str| output(std::process::Command::new("sh").args(["-ec", script]).env("GNUPGHOME", keyring.path()));
+    let key = gpg("gpg --batch --passphrase '' --quick-generate-key anna ed25519 >&2; gpg --armor --export");
+    environment.write("anna.asc", &key);
+    commit("openpgp", None);
+    output(
+        anna.command(&["-c", "gpg.format=openpgp", "commit", "--amend", "--no-edit", "-Sanna"])
+            .env("GNUPGHOME", keyring.path()),
+    );
+    gpg("gpgconf --kill gpg-agent");
+    let following = Following::begin(&cluster, &forge.url, &["--signer", "anna.asc", "--signer", &eve.public_key()]);
+    assert_eq!(following.report()["outcome"], "in-sync");
+    commit("former key", Some(&anna));
+    assert_has(&following.round("failed"), &["is not signed"]);
     cluster.stop();
 }
 

@@ -129,3 +129,23 @@ fn a_rollback_does_not_restore_a_revoked_grant() {
     fleet.declare("");
     assert_has(&fleet.run("shop", &["rollout", "undo", "shop/web"]).stderr, &["needs namespace(privileged = True)"]);
 }
+
+#[test]
+fn podman_enters_a_container_within_the_replicas_limits() {
+    let fleet = Fleet::start("");
+    fleet.apply("shop", r#"boxed("box")"#);
+    let marker = format!("marker-{}", std::process::id());
+    std::thread::scope(|scope| {
+        scope.spawn(|| fleet.exec("shop", "box", &format!("until [ -e /done ]; do sleep 1; done # {marker}")));
+        let mut cgroups = String::new();
+        wait_for("Podman", || {
+            let found =
+                Command::new("pgrep").args(["--oldest", "--full", &format!("detach-keys.*{marker}")]).output().unwrap();
+            let pid = String::from_utf8(found.stdout).unwrap();
+            cgroups = fs::read_to_string(format!("/proc/{}/cgroup", pid.trim())).unwrap_or_default();
+            !cgroups.is_empty()
+        });
+        fleet.exec("shop", "box", "echo > /done");
+        assert_has(&cgroups, &["shop.box-0"]);
+    });
+}

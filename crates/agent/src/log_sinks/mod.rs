@@ -33,6 +33,7 @@ pub(crate) use self::worker::SinkReport;
 use self::worker::{Order, Worker};
 use crate::agent_loop::AgentEvent;
 use crate::data::Home;
+use crate::replica::team;
 use crate::secrets::SecretStore;
 
 /// The tasks that send output to log sinks.
@@ -81,12 +82,16 @@ impl LogSinks {
         // The plan has no sink whose replicas have all left this node, but the end of their output must still be sent.
         let is_removed = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
         let home = &self.home;
+        let mut draining = BTreeMap::<Option<String>, usize>::new();
         self.sinks.retain(|name, running| {
             if plan.log_sinks.contains_key(name) {
                 return true;
             }
             let order = running.order.borrow().clone();
-            if is_removed(&order.sink) {
+            // Otherwise a tenant could leave any number of sinks behind that never finish.
+            let count = draining.entry(team(name).map(Into::into)).or_default();
+            *count += 1;
+            if is_removed(&order.sink) || *count > 2 * LogSink::MOST {
                 progress::delete(home, name);
                 return false;
             }

@@ -14,7 +14,8 @@ use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretSt
 use icefield_cluster::{Command, view};
 use icefield_pki::SiteCertificate;
 use icefield_spec::{
-    DeclarationName, GatewayTls, Name, ResolvedSpec, SecretVersion, Spec, Timestamp, is_reserved_secret,
+    DeclarationName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
+    is_reserved_secret,
 };
 use icefield_vault::{ClusterKey, PublicKey, VaultError};
 use serde::Deserialize;
@@ -183,7 +184,11 @@ pub(crate) async fn remove(
     let SecretRemoval { namespace, force } = query(&uri)?;
     let id = SecretId { namespace, name: name(&secret)? };
     check_reserved(&id, &sender)?;
-    let write = write.reaching(&*app.state().await?, id.namespace.as_ref());
+    let state = app.state().await?;
+    if !force && id.namespace.is_none() && id.name == SSO_CLIENT_SECRET && state.trust.sso.users.is_some() {
+        return Err(Failure::new(ErrorCode::Conflict, format!("single sign-on uses {id}; --force removes it anyway")));
+    }
+    let write = write.reaching(&state, id.namespace.as_ref());
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(Json(visible_secrets(&*app.group.state().await, &sender)))

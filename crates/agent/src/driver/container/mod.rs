@@ -78,6 +78,12 @@ impl Driver for ContainerDriver {
     }
 
     fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+        // Podman parses the container's /etc/passwd, which can have any size.
+        if matches!(task, Task::Command(..))
+            && let Err(error) = join_beside_container(order)
+        {
+            return fail(&error);
+        }
         let done = sandbox::settings(order).and_then(|container| enter::enter(&container, home, task));
         done.unwrap_or_else(|error| fail(&error))
     }

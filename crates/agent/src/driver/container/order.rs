@@ -181,6 +181,12 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
             {
                 return Err(NotStarted::for_good("cannot mount /etc as a whole; mount a folder in it, or use files"));
             }
+            // The runtime trusts what it finds below /proc.
+            ContainerMount::Volume { .. } | ContainerMount::Package { .. }
+                if target == "/" || Path::new(target).starts_with("/proc") =>
+            {
+                return Err(NotStarted::for_good(format!("cannot mount over {target}")));
+            }
             ContainerMount::Volume { volume } => bind(launch.volume(volume)?, target, "rw,nosuid,nodev"),
             ContainerMount::Package { package } => {
                 let folder = package_folder(host, package).map_err(NotStarted::for_good)?;

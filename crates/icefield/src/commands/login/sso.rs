@@ -65,7 +65,15 @@ pub(super) fn run(
                 .hint("ask an admin for the command that `icefield sso show` prints"));
         }
     };
-    let session = connect::runtime()?.block_on(open_session(&client, arguments))?;
+    let runtime = connect::runtime()?;
+    // A login can take minutes, so it must not depend on one server.
+    for server in runtime.block_on(client.trust())?.servers {
+        if !urls.contains(&server.url) {
+            urls.push(server.url);
+        }
+    }
+    client.set_servers(urls.clone());
+    let session = runtime.block_on(open_session(&client, arguments))?;
     let until = render::time(session.expires, "%Y-%m-%d %H:%M");
     output::print_to_stderr(&format!("you are {}, {}, until {until}\n", session.user, session.rights));
     let token = session.token.text().unwrap_or_default();
