@@ -188,7 +188,7 @@ mod tests {
         let usage = |name| usage(name, program.find_subcommand(name).unwrap());
         assert_eq!(usage("compile"), "compile [OPTIONS] --target TARGET --out DIR [FILE]");
         assert_eq!(usage("check"), "check [OPTIONS] [FILE]");
-        assert_eq!(usage("login"), "login [OPTIONS] URL…");
+        assert_eq!(usage("login"), "login [OPTIONS] [URL…]");
         assert_eq!(usage("node"), "node COMMAND");
         assert_eq!(usage("exec"), "exec [OPTIONS] SERVICE[/N] -- COMMAND…");
     }
