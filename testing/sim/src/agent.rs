@@ -143,6 +143,7 @@ impl Agent {
             disk.sync(plan, &mut hub.volumes(), now);
         }
         let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.plan));
+        let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.plan)).unwrap_or_default();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
             clock: None,
@@ -164,7 +165,7 @@ impl Agent {
             ended_logs: Vec::new(),
             boot: None,
             folder: None,
-            copies: Vec::new(),
+            copies,
             inventory: Some(inventory),
             log_sinks: Vec::new(),
             leaving: false,

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner};
+use icefield_api::{
+    CopyFailure, CopyState, StoredVolume, VolumeCopy, VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner,
+};
 use icefield_plan::{Epoch, NodePlan, ReplicaId, VolumeId};
 use icefield_spec::Name;
 
@@ -88,6 +90,16 @@ impl Disk {
     /// Returns what an agent with this plan reports.
     pub(crate) fn inventory(&self, plan: Option<&NodePlan>) -> VolumeInventory {
         VolumeInventory::new(self.volumes.keys().filter_map(|id| Some((*id, self.stored(*id)?))).collect(), plan)
+    }
+
+    /// Returns the copies that an agent reports as failed, because the disk has another copy of their volume.
+    pub(crate) fn failed_copies(&self, plan: &NodePlan) -> Vec<VolumeCopy> {
+        let blocked = plan
+            .fetches
+            .iter()
+            .filter(|(id, fetch)| self.volumes.get(id).is_some_and(|(metadata, _)| metadata.epoch != fetch.epoch));
+        let state = CopyState::Failed { reason: CopyFailure::Exists };
+        blocked.map(|(id, fetch)| VolumeCopy { id: *id, epoch: fetch.epoch, state: state.clone() }).collect()
     }
 
     /// Forgets everything that is not safely on disk.

@@ -107,6 +107,13 @@ mod platforms {
     }
 
     #[test]
+    fn a_move_to_a_node_with_the_copy_of_a_cancelled_move_is_aborted() {
+        for seed in [8_993_987_862_441, 8_993_987_864_301] {
+            assert_invariants_hold(seed..seed + 1);
+        }
+    }
+
+    #[test]
     fn ten_seeds_replay_identically() {
         assert_deterministic(0..10);
     }
