@@ -36,8 +36,8 @@ pub fn check_request_size(state: &State, request: &ApplyRequest, namespaces: &BT
 /// Describes each budget of the tenant with these namespaces that `after` exceeds, unless `before` used as much.
 pub(super) fn exceeded_budgets(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<String> {
     let granted = namespaces.iter().filter_map(|own| after.namespaces.get(own)?.replicas).max().unwrap_or(0);
-    let old = before.map(|spec| Usage::of(spec, namespaces)).unwrap_or_default();
-    let new = Usage::of(after, namespaces);
+    let old = before.map(|spec| TenantUsage::of(spec, namespaces)).unwrap_or_default();
+    let new = TenantUsage::of(after, namespaces);
     let budgets = [
         ("services, jobs and log sinks", old.workloads, new.workloads, 5_000),
         ("replicas", old.replicas, new.replicas, after.max_replicas() / 10 + u64::from(granted)),
@@ -56,7 +56,7 @@ pub(super) fn exceeded_budgets(before: Option<&Spec>, after: &Spec, namespaces: 
 }
 
 #[derive(Default)]
-struct Usage {
+struct TenantUsage {
     workloads: u64,
     replicas: u64,
     objectives: u64,
@@ -68,7 +68,7 @@ struct Usage {
     bytes: u64,
 }
 
-impl Usage {
+impl TenantUsage {
     fn of(spec: &Spec, namespaces: &BTreeSet<Name>) -> Self {
         let services = owned(&spec.services, namespaces);
         let jobs = owned(&spec.jobs, namespaces);
