@@ -16,6 +16,12 @@ impl State {
         if let Some(first) = request.as_ref().and_then(|request| self.requests.outcome(request)) {
             return first;
         }
+        // From here on it is a whole spec, which no longer says whose declaration it was.
+        if let (Command::Declare { .. }, Some(author)) = (&command, &author)
+            && let Err(refusal) = self.check_author(&command, author)
+        {
+            return Applied::Refused(refusal.into());
+        }
         let (mut command, release) = match self.with_whole_spec(command) {
             Ok(whole) => whole,
             Err(refusal) => return Applied::Refused(refusal.into()),
