@@ -248,9 +248,13 @@ fn a_namespace_cannot_take_the_objectives_of_all() {
 }
 
 #[test]
-fn the_host_key_of_git_is_given_to_nobody() {
-    let login = json!({"issuer": "https://a.example", "client": "c", "secret": "icefield-git-host-key", "viewers": ["group:a"]});
-    assert!(problems(&spec(json!({}), json!({"telemetry": {"login": login}}))).contains("belongs to the servers"));
+fn the_secrets_of_the_servers_are_given_to_nobody() {
+    for secret in ["icefield-git-host-key", "icefield-sso-client-secret"] {
+        let email = json!({"kind": "email", "to": ["a@b"], "sender": "a@b", "server": "smtps://b", "login": secret});
+        assert!(
+            problems(&spec(json!({}), json!({"telemetry": {"alerts": [email]}}))).contains("belongs to the servers")
+        );
+    }
 }
 
 #[test]
