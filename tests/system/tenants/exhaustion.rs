@@ -110,7 +110,7 @@ fn an_environment_does_not_become_a_team_without_a_quota() {
 }
 
 #[test]
-fn huge_keys_are_rejected_without_quadratic_work() {
+fn oversized_specs_and_keys_are_rejected() {
     let fleet = Fleet::start("");
     let run = json!({"kind": "exec", "command": [format!("${}", "A".repeat(64))]});
     let file = json!({"mode": "0644", "content": {"kind": "text", "text": ""}});

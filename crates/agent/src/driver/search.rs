@@ -7,10 +7,10 @@ use rustix::time::{ClockId, clock_gettime};
 /// The CPU time for one search. It runs on the agent's loop, and chains of symlinks make a single lookup take milliseconds.
 const SEARCH_BUDGET: Duration = Duration::from_millis(50);
 
-/// Finds the file of a program. A name with a slash is relative to `folder`. Any other name is searched in `path`, as by a shell.
-pub(crate) fn find_program(name: &str, path: &str, folder: &Path) -> Result<PathBuf, NoProgram> {
+/// Finds the file of a program. A name with a slash is relative to `workdir`. Any other name is searched in `path`, as by a shell.
+pub(crate) fn find_program(name: &str, path: &str, workdir: &Path) -> Result<PathBuf, NoProgram> {
     if name.contains('/') {
-        let file = folder.join(name);
+        let file = workdir.join(name);
         let name = name.to_owned();
         return match (file.is_file(), is_executable(&file)) {
             (_, true) => Ok(file),
@@ -25,7 +25,7 @@ pub(crate) fn find_program(name: &str, path: &str, folder: &Path) -> Result<Path
         if number >= 16 && cpu_time() > deadline {
             return Err(NoProgram::Timeout { name: name.into() });
         }
-        let file = folder.join(directory).join(name);
+        let file = workdir.join(directory).join(name);
         if is_executable(&file) {
             return Ok(file);
         }

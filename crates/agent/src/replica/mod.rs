@@ -21,8 +21,9 @@ pub(crate) use run::{NumberedRunEvent, Run, RunEvent};
 pub(crate) use supervisor::{await_end, await_ready, launch};
 pub(crate) use watch::{RunWatch, pidfd};
 
-/// Returns the key by which a node accounts for a tenant. It does not know the teams, but their environments start with their name
-/// and a hyphen.
+/// Returns the namespace up to its first hyphen, so that `shop` and `shop-staging` share a node's per-team limits.
+///
+/// Node plans do not name teams, so the separate teams `team-a` and `team-b` share them, too.
 pub(crate) fn team(service: &icefield_spec::ServiceName) -> Option<&str> {
     service.namespace()?.split('-').next()
 }
