@@ -6,23 +6,29 @@ use std::time::UNIX_EPOCH;
 use std::{fs, io, thread};
 
 use icefield_fs::untrusted::remove_tree;
+use icefield_plan::ReplicaId;
 
 use super::Home;
 
+/// Discards the directories that a replica's program could write to.
+pub(crate) fn discard_writable(home: &Home, id: &ReplicaId) {
+    let replica = home.replica(id);
+    for directory in [replica.work(), replica.tmp()] {
+        if let Err(error) = discard(home, &directory) {
+            tracing::warn!(replica = %id, %error, "cannot delete {}", directory.display());
+        }
+    }
+}
+
 /// Removes a directory from its place at once. One that does not exist is no error.
-pub(crate) fn discard(home: &Home, directory: &Path) -> io::Result<()> {
+fn discard(home: &Home, directory: &Path) -> io::Result<()> {
     match fs::remove_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {}
         _ => return Ok(()),
     }
     let target = home.trash().join(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string());
-    if fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(home.trash())
-        .and_then(|()| fs::rename(directory, &target))
-        .is_err()
-    {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(home.trash());
+    if created.and_then(|()| fs::rename(directory, &target)).is_err() {
         // The disk may be full.
         return remove_tree(directory);
     }

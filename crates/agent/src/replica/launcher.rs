@@ -295,16 +295,12 @@ impl Launcher {
             }
         }
         let home = self.home.replica(id);
-        for directory in [home.work(), home.tmp()] {
-            if let Err(error) = trash::discard(&self.home, &directory) {
-                tracing::warn!(replica = %id, %error, "cannot delete {}", directory.display());
-            }
-        }
         let private = self.home.private_of(id);
         let mut folders = vec![private.as_path()];
         if order.is_some_and(|order| order.once) {
             past_attempts::keep_output(&self.home, id);
         } else {
+            trash::discard_writable(&self.home, id);
             folders.push(home.root());
         }
         for folder in folders {

@@ -3,13 +3,14 @@
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
 
-use crate::data::Home;
+use crate::data::{Home, trash};
 
 /// The number of attempts that are kept of each job.
 const LIMIT: usize = 10;
 
-/// Keeps the output of `id`, and deletes the folders of the job's oldest attempts.
+/// Keeps the output of `id`, but not its working directory. Deletes the directories of the job's oldest attempts.
 pub(super) fn keep_output(home: &Home, id: &ReplicaId) {
+    trash::discard_writable(home, id);
     let known = home.known_replicas().unwrap_or_default();
     let same: Vec<_> = known.into_iter().filter(|(other, _)| other.service == id.service).collect();
     let over = same.len().saturating_sub(LIMIT);
@@ -45,6 +46,6 @@ mod tests {
         assert!(
             left.contains(&"migrate/5".into()) && !left.contains(&"migrate/4".into()) && left.contains(&"web/0".into())
         );
-        assert!(home.replica(&id("web/0")).work().exists());
+        assert!(!home.replica(&id("migrate/14")).work().exists() && home.replica(&id("web/0")).work().exists());
     }
 }

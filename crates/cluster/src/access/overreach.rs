@@ -256,7 +256,8 @@ mod tests {
         let found = |before, after| overreach(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
         assert_eq!(found(2, 150), [""; 0]);
         let reported = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
-        assert_eq!(found(2, 1_000_000)[0], reported);
+        let budget = "your namespaces would have 1000000 replicas; the limit is 20050";
+        assert_eq!(found(2, 1_000_000), [reported, budget]);
         assert_eq!(found(2_000, 1_000), [""; 0], "fewer than before are let through");
     }
 
