@@ -58,6 +58,7 @@ pub fn node_plan<'a>(
         nixos: None,
         units: BTreeMap::new(),
         replicas: BTreeMap::new(),
+        teams: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
         recovering: false,
@@ -94,6 +95,7 @@ pub fn node_plan<'a>(
         }
         plan.replicas.insert(replica, wiring);
     }
+    plan.teams = plan.replicas.keys().filter_map(|replica| environment_of(fleet.spec, &replica.service)).collect();
     // Only these nodes get the secrets of a log sink.
     let is_used = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
     let used = fleet.spec.log_sinks.iter().filter(|(_, sink)| is_used(sink));
@@ -106,6 +108,12 @@ pub fn node_plan<'a>(
         plan.receiver = Some(gps.receiver.clone());
     }
     plan
+}
+
+/// Returns the namespace of `service` and its team, if those differ.
+fn environment_of(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
+    let (namespace, quota) = spec.namespaces.get_key_value(service.namespace()?)?;
+    Some((namespace.clone(), quota.team.clone().filter(|team| team != namespace)?))
 }
 
 /// Makes the plans of all declared nodes, in the fleet's order.

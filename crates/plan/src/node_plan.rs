@@ -40,6 +40,9 @@ pub struct NodePlan {
     /// The replicas that run on this node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replicas: BTreeMap<ReplicaId, PlannedReplica>,
+    /// The team of each namespace on this node that is an environment of one, such as `shop` for `shop-staging`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub teams: BTreeMap<Name, Name>,
     /// The volumes that move away from this node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sends: BTreeMap<VolumeId, VolumeSend>,

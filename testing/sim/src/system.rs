@@ -273,6 +273,7 @@ mod tests {
             nixos: Some(wanted),
             units: BTreeMap::new(),
             replicas: BTreeMap::new(),
+            teams: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
             recovering: false,

@@ -24,7 +24,7 @@ impl AgentLoop {
     pub(super) fn update_log_sinks(&mut self) {
         let Some(plan) = self.generation.plan() else { return };
         let runs = &self.runs;
-        self.log_sinks.update(plan, &self.requirements.secrets, |sink| {
+        self.log_sinks.update(plan, &self.requirements.secrets, &self.teams, |sink| {
             runs.iter().any(|(id, run)| run.process.is_some() && sink.covers(&id.service))
         });
     }

@@ -53,7 +53,7 @@ use crate::generation::GenerationChoice;
 use crate::log_sinks::LogSinks;
 use crate::metrics::Meter;
 use crate::replica::ended_logs::EndedLogs;
-use crate::replica::{Adopted, Launcher, Run, adopt};
+use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AnsweredHeartbeat;
 use crate::shutdown::{Shutdown, machine_stops};
 use crate::systemd::Drift;
@@ -83,6 +83,7 @@ pub(crate) struct AgentLoop {
     firewall: Option<NodeFirewall>,
     resolv_conf_problem: Option<String>,
     holds: VolumeHolds,
+    teams: Teams,
     volume_scans: VolumeScans,
     copies: Copies,
     meter: Arc<Meter>,
@@ -137,6 +138,7 @@ impl AgentLoop {
             firewall: config.host.firewall.then(NodeFirewall::default),
             resolv_conf_problem: None,
             volume_scans: VolumeScans::new(&store),
+            teams: Teams::default(),
             holds: VolumeHolds::new(store.clone(), sender.clone()),
             copies: Copies::new(store, config.security.clone(), sender.clone()),
             meter: Arc::new(meter),

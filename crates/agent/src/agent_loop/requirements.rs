@@ -117,7 +117,8 @@ impl AgentLoop {
         preparations.request(plan, &self.launcher.drivers, has_files, &mut self.tasks);
         let mut waiting = self.requirements.request_missing(plan);
         waiting.extend(self.request_firewall());
-        waiting.extend(self.runs.waiting_for_terminating(plan));
+        self.teams.extend(&plan.teams);
+        waiting.extend(self.runs.waiting_for_terminating(plan, &self.teams));
         waiting.extend(self.runs.waiting_for_ports(plan));
         waiting.extend(self.waiting_for_volumes());
         for id in plan.replicas.keys().filter(|_| plan.mesh.is_some()) {

@@ -15,7 +15,7 @@ use crate::data::ReplicaHome;
 use crate::driver::{NotStarted, driver_of};
 use crate::probe::{CheckedReplica, run_check};
 use crate::process::Process;
-use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, await_end, await_ready, launch, team};
+use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_end, await_ready, launch};
 use crate::shim::{RunOrder, renew_private_tmp};
 use crate::time::{Uptime, since_1970};
 use crate::volumes::{Mounter, change_owner_of_folders};
@@ -92,24 +92,24 @@ impl Runs {
 
     /// Returns the new replicas of teams whose terminating replicas hold more memory than `plan` gives the team, each with the reason
     /// to wait. The leader has already released their quota, so a tenant could pile them up.
-    pub(super) fn waiting_for_terminating(&self, plan: &NodePlan) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_terminating(&self, plan: &NodePlan, teams: &Teams) -> BTreeMap<ReplicaId, String> {
         const SLOW_SHUTDOWN: Millis = Millis::new(15_000);
         let is_running = |id| self.runs.get(id).is_some_and(|run| run.process.is_some());
-        let mut excess = BTreeMap::<&str, i128>::new();
+        let mut excess = BTreeMap::<String, i128>::new();
         for (id, run) in self.runs.iter().filter(|(id, _)| is_running(*id) && !plan.replicas.contains_key(id)) {
-            if let Some(team) = team(&id.service)
+            if let Some(team) = teams.of(&id.service)
                 && run.order.drain.max(run.order.stop_grace) > SLOW_SHUTDOWN
             {
                 *excess.entry(team).or_default() += i128::from(run.order.memory.get());
             }
         }
         for id in plan.replicas.keys() {
-            if let Some(excess) = team(&id.service).and_then(|team| excess.get_mut(team)) {
+            if let Some(excess) = teams.of(&id.service).and_then(|team| excess.get_mut(&team)) {
                 *excess -= plan.unit(id).map_or(0, |planned| i128::from(planned.unit.memory.get()));
             }
         }
         let has_excess =
-            |id: &ReplicaId| team(&id.service).and_then(|team| excess.get(team)).is_some_and(|bytes| *bytes > 0);
+            |id: &ReplicaId| teams.of(&id.service).and_then(|team| excess.get(&team)).is_some_and(|bytes| *bytes > 0);
         let waiting = plan.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
         waiting.map(|id| (id.clone(), "waits for its team's terminating replicas on this node".into())).collect()
     }

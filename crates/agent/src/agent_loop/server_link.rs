@@ -170,7 +170,8 @@ impl AgentLoop {
         }
         let limits = volumes::watch_limits(home.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
         link.tasks.spawn(limits.map(drop));
-        let sessions = session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone());
+        let sessions =
+            session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(home.clone(), self.config.node.clone());
         let sends = volumes::routes::for_nodes(self.holds.clone());
         let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);

@@ -104,6 +104,7 @@ mod tests {
             nixos: None,
             units: BTreeMap::new(),
             replicas: BTreeMap::new(),
+            teams: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
             recovering: false,

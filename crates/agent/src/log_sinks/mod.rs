@@ -33,7 +33,7 @@ pub(crate) use self::worker::SinkReport;
 use self::worker::{Order, Worker};
 use crate::agent_loop::AgentEvent;
 use crate::data::Home;
-use crate::replica::team;
+use crate::replica::Teams;
 use crate::secrets::SecretStore;
 
 /// The tasks that send output to log sinks.
@@ -65,7 +65,13 @@ impl LogSinks {
     }
 
     /// Starts, changes and ends tasks as `plan` says. `is_used` is true for a sink that gets the output of a running replica.
-    pub(crate) fn update(&mut self, plan: &NodePlan, secrets: &SecretStore, is_used: impl Fn(&LogSink) -> bool) {
+    pub(crate) fn update(
+        &mut self,
+        plan: &NodePlan,
+        secrets: &SecretStore,
+        teams: &Teams,
+        is_used: impl Fn(&LogSink) -> bool,
+    ) {
         if !std::mem::replace(&mut self.has_plan, true) {
             self.resume_others(plan);
         }
@@ -89,7 +95,7 @@ impl LogSinks {
             }
             let order = running.order.borrow().clone();
             // Otherwise a tenant could leave any number of sinks behind that never finish.
-            let count = draining.entry(team(name).map(Into::into)).or_default();
+            let count = draining.entry(teams.of(name)).or_default();
             *count += 1;
             if is_removed(&order.sink) || *count > 2 * LogSink::MOST {
                 progress::delete(home, name);

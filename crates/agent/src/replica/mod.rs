@@ -10,6 +10,7 @@ mod port_theft;
 mod ports;
 mod run;
 mod supervisor;
+mod teams;
 mod watch;
 
 pub(crate) use adopt::{Adopted, adopt};
@@ -19,11 +20,5 @@ pub(crate) use port_theft::free_address;
 pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
 pub(crate) use run::{NumberedRunEvent, Run, RunEvent};
 pub(crate) use supervisor::{await_end, await_ready, launch};
+pub(crate) use teams::Teams;
 pub(crate) use watch::{RunWatch, pidfd};
-
-/// Returns the namespace up to its first hyphen, so that `shop` and `shop-staging` share a node's per-team limits.
-///
-/// Node plans do not name teams, so the separate teams `team-a` and `team-b` share them, too.
-pub(crate) fn team(service: &icefield_spec::ServiceName) -> Option<&str> {
-    service.namespace()?.split('-').next()
-}

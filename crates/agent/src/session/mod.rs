@@ -44,7 +44,7 @@ use self::replica::{RunningReplica, SessionError};
 use self::volumes::{VolumeAction, VolumeTransfer};
 use crate::api::error_response;
 use crate::data::Home;
-use crate::replica::team;
+use crate::replica::Teams;
 use crate::volumes::VolumeHolds;
 
 /// The largest number of sessions on a node.
@@ -73,6 +73,7 @@ struct Sessions {
     /// The service of each open session, which holds the other reference.
     places: Mutex<Vec<Arc<ServiceName>>>,
     holds: VolumeHolds,
+    teams: Teams,
 }
 
 impl Sessions {
@@ -85,8 +86,9 @@ impl Sessions {
                 "{SESSIONS} sessions are open on this node, and there may be no more; end one of them"
             ));
         }
-        let own = open.iter().filter(|other| team(other) == team(service)).count();
-        if team(service).is_some() && own >= SESSIONS / 2 {
+        let team = self.teams.of(service);
+        let own = open.iter().filter(|other| self.teams.of(other) == team).count();
+        if team.is_some() && own >= SESSIONS / 2 {
             return Err(format!("your team has {own} sessions on this node, which is the limit; end one of them"));
         }
         let place = Arc::new(service.clone());
@@ -96,8 +98,8 @@ impl Sessions {
 }
 
 /// Returns the route that opens sessions.
-pub(crate) fn router(home: Home, shim: Vec<OsString>, holds: VolumeHolds) -> Router {
-    let sessions = Arc::new(Sessions { home, shim, places: Mutex::default(), holds });
+pub(crate) fn router(home: Home, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
+    let sessions = Arc::new(Sessions { home, shim, places: Mutex::default(), holds, teams });
     Router::new().route("/v1/replicas/{service}/{index}/session", post(open)).with_state(sessions)
 }
 

@@ -201,6 +201,7 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         nixos: None,
         units: BTreeMap::new(),
         replicas: BTreeMap::new(),
+        teams: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
         recovering: false,

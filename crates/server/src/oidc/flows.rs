@@ -170,7 +170,7 @@ fn merge(claims: &mut Value, user_info: &Value) {
         claims["email_verified"] = user_info["email_verified"].clone();
     }
     for (name, value) in user_info.as_object().into_iter().flatten() {
-        if claims.get(name).is_none() {
+        if claims.get(name).is_none() && (name != "email_verified" || user_info.get("email").is_some()) {
             claims[name] = value.clone();
         }
     }

@@ -48,6 +48,7 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
         nixos: None,
         units: BTreeMap::new(),
         replicas: BTreeMap::new(),
+        teams: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
         recovering: false,
