@@ -1,207 +1,364 @@
-# `services.icefield`: a server, an agent, or both on one machine.
+# `services.icefield`: an agent, a server and its git endpoint.
 #
 #   services.icefield = {
 #     enable = true;
-#     agent = {
-#       enable = true;
-#       node = "metal-1";
-#       address = "10.0.0.11";
-#       servers = [ "https://10.0.0.1:7700" ];
-#       joinTokenFile = "/root/join-token";
-#     };
+#     openFirewall = true;
+#     address = "10.0.0.11";
+#     servers = [ "https://10.0.0.1:7700" ];
+#     agent.enable = true;
+#     agent.joinTokenFile = "/run/secrets/join-token";
 #   };
 #
-# The agent runs as root: it gives every replica a control group and, for what Nix has built, links in the store. The file with the
-# join token is read until the machine has joined; it may be deleted afterwards, and the option may stay.
+# Without `address`, the machine finds its identity at run time: in the files that `icefield install` has left, or in its seed.
 {
   config,
   lib,
+  pkgs,
   ...
 }:
 let
   inherit (lib) mkIf mkOption types;
   cfg = config.services.icefield;
-  server = cfg.server;
-  agent = cfg.agent;
+  isStatic = cfg.address != null;
 
-  # One word of a command line: the escapes of JSON are also systemd's, which reads `%` and `$` in its own way.
-  word = text: builtins.replaceStrings [ "%" "$" ] [ "%%" "$$" ] (builtins.toJSON text);
-  line = words: builtins.concatStringsSep " " (map word ([ "${cfg.package}/bin/icefield" ] ++ words));
-  each = flag: values: builtins.concatLists (map (value: [ flag value ]) values);
-  given = flag: value: if value == null then [ ] else [ flag value ];
+  state = "/var/lib/icefield";
+  profile = "/nix/var/nix/profiles/system";
+  icefield = "${cfg.package}/bin/icefield";
+  socket = port: "${if lib.hasInfix ":" cfg.address then "[${cfg.address}]" else cfg.address}:${toString port}";
 
-  list = description: mkOption {
-    type = types.listOf types.str;
-    default = [ ];
-    inherit description;
-  };
-  text = description: mkOption {
-    type = types.str;
-    inherit description;
-  };
-  maybe = description: mkOption {
-    type = types.nullOr types.str;
-    default = null;
-    inherit description;
-  };
-  folder = default: mkOption {
-    type = types.str;
-    inherit default;
-    description = "The folder for its state.";
-  };
-  switch = description: mkOption {
-    type = types.bool;
-    default = false;
-    inherit description;
-  };
+  flag =
+    name: value:
+    if lib.isList value then
+      lib.concatMap (flag name) value
+    else if value == null || lib.isBool value then
+      lib.optional (value == true) "--${name}"
+    else
+      [ "--${name}=${toString value}" ];
+  flags = settings: lib.escapeShellArgs (lib.concatLists (lib.mapAttrsToList flag settings));
 
-  # A server needs its folder and its port, and nothing else of the machine. It may stay root's, so that it can read a join token
-  # in /root, but has none of root's powers.
-  sandbox = {
-    # Its memory and its files hold keys.
-    LimitCORE = 0;
-    UMask = "0077";
-    CapabilityBoundingSet = [ "CAP_NET_BIND_SERVICE" ];
-    LockPersonality = true;
-    MemoryDenyWriteExecute = true;
-    NoNewPrivileges = true;
-    PrivateDevices = true;
-    PrivateTmp = true;
-    ProtectClock = true;
-    ProtectControlGroups = true;
-    ProtectHome = "read-only";
-    ProtectHostname = true;
-    ProtectKernelLogs = true;
-    ProtectKernelModules = true;
-    ProtectKernelTunables = true;
-    ProtectSystem = "full";
-    RestrictAddressFamilies = [
-      "AF_INET"
-      "AF_INET6"
-      "AF_UNIX"
+  settings =
+    command: example:
+    mkOption {
+      type = with types; attrsOf (nullOr (oneOf [ bool int str (listOf str) ]));
+      default = { };
+      inherit example;
+      description = "Options of `icefield ${command}`, without their dashes. A list repeats the option.";
+    };
+
+  joinTokenFile =
+    arguments:
+    mkOption {
+      type = types.nullOr types.str;
+      default = null;
+      description = "The file with the output of `icefield join-token create ${arguments}`. It may be deleted after the first start.";
+    };
+
+  # `icefield install` writes the arguments of each unit to this file.
+  installed = role: "${state}/icefield-${role}.arguments";
+
+  # A role that is not configured here runs if it was installed. So a base keeps the servers among its nodes.
+  unit =
+    role: command: identity: more:
+    let
+      isConfigured = isStatic && cfg.${role}.enable;
+      takesSeed = role == "agent" && cfg.agent.enable && !isStatic;
+      own = cfg.${role}.settings;
+    in
+    lib.mkMerge [
+      {
+        description = "Icefield ${role}";
+        wantedBy = [ "multi-user.target" ];
+        # A seed may be what configures the network.
+        wants = mkIf (!takesSeed) [ "network-online.target" ];
+        after = if takesSeed then [ "network.target" "cloud-config.target" ] else [ "network-online.target" "time-sync.target" ];
+        path = lib.mkAfter [
+          "/run/wrappers"
+          "/run/current-system/sw"
+        ];
+        # It stays up until the new system is active.
+        stopIfChanged = false;
+        startLimitIntervalSec = 0;
+        unitConfig.ConditionPathExists = mkIf (!isConfigured && !takesSeed) (installed role);
+        script =
+          if isConfigured then
+            "exec ${icefield} ${command} ${flags (identity // own)}"
+          else
+            lib.optionalString takesSeed ''
+              [ -e ${installed role} ] || exec ${icefield} machine join -- ${flags own}
+            ''
+            + ''
+              read -ra arguments <<<"$(<${installed role}) ''${FIRST_START-}"
+              exec ${icefield} "''${arguments[@]}" ${flags own}
+            '';
+        serviceConfig = {
+          EnvironmentFile = "-/run/icefield-${role}.first-start";
+          Restart = "always";
+          RestartSec = "1s";
+        };
+      }
+      more
     ];
-    RestrictNamespaces = true;
-    RestrictRealtime = true;
-    RestrictSUIDSGID = true;
-    SystemCallArchitectures = "native";
-    SystemCallFilter = "@system-service";
-  };
 
-  # An agent starts other programs as other users and gives them control groups, so it is root and sees the machine.
-  supervision = {
-    # Its memory holds keys and secrets. Services begin with the same, and can raise it for themselves.
-    LimitCORE = "0:infinity";
-    # Replicas belong to processes of their own, which stay when their agent goes.
-    KillMode = "process";
-    Delegate = true;
-  };
+  serverToken = "/run/icefield-server/join-token";
 
-  unit = description: command: confinement: {
-    inherit description;
-    wantedBy = [ "multi-user.target" ];
-    wants = [ "network-online.target" ];
-    after = [ "network-online.target" ];
-    path = [
-      "/run/wrappers"
-      "/run/current-system/sw"
-    ];
-    serviceConfig = {
-      ExecStart = command;
-      Restart = "always";
-      RestartSec = "1s";
-      # A server that was removed from its cluster.
-      RestartPreventExitStatus = 5;
-      # The users of services pass through it to their own folders.
-      StateDirectory = "icefield";
-      StateDirectoryMode = "0711";
-    } // confinement;
-  };
+  server =
+    unit "server" "server"
+      {
+        inherit (cfg) name;
+        listen = socket 7700;
+        data = "${state}/server";
+        new-cluster = cfg.server.newCluster;
+        join = lib.optionals (!cfg.server.newCluster) cfg.servers;
+        token = lib.mapNullable (_: "@${serverToken}") cfg.server.joinTokenFile;
+      }
+      {
+        serviceConfig = {
+          User = "icefield-server";
+          # Only root may be able to read the token, and it may be gone.
+          ExecStartPre = mkIf (cfg.server.joinTokenFile != null)
+            "-+${pkgs.writeShellScript "copy-join-token" "install -o icefield-server -m 400 ${lib.escapeShellArg cfg.server.joinTokenFile} ${serverToken}"}";
+          RuntimeDirectory = "icefield-server";
+          StateDirectory = "icefield/server";
+          StateDirectoryMode = "0700";
+          # A server that was removed from its cluster.
+          RestartPreventExitStatus = 5;
+          # Its memory and its files hold keys.
+          LimitCORE = 0;
+          UMask = "0077";
+          CapabilityBoundingSet = "";
+          LockPersonality = true;
+          MemoryDenyWriteExecute = true;
+          NoNewPrivileges = true;
+          PrivateDevices = true;
+          PrivateTmp = true;
+          ProtectClock = true;
+          ProtectControlGroups = true;
+          ProtectHome = true;
+          ProtectHostname = true;
+          ProtectKernelLogs = true;
+          ProtectKernelModules = true;
+          ProtectKernelTunables = true;
+          ProtectProc = "invisible";
+          ProtectSystem = "strict";
+          RemoveIPC = true;
+          RestrictAddressFamilies = "AF_INET AF_INET6 AF_UNIX";
+          RestrictNamespaces = true;
+          RestrictRealtime = true;
+          RestrictSUIDSGID = true;
+          SystemCallArchitectures = "native";
+          SystemCallFilter = "@system-service";
+        };
+      };
+
+  containerTools = lib.optional cfg.agent.containers config.virtualisation.podman.package;
+
+  # It is root, to give builds namespaces and users that own nothing.
+  git =
+    unit "git" "git serve"
+      {
+        data = "${state}/server";
+        server = "https://${socket 7700}";
+        ssh = socket 7722;
+        https = socket 7723;
+      }
+      {
+        after = [ "icefield-server.service" ];
+        path = with pkgs; [ bash bubblewrap config.nix.package gitMinimal iproute2 slirp4netns util-linux ] ++ containerTools;
+        serviceConfig = {
+          # The kernel kills a build when memory runs out, which must not stop the endpoint.
+          OOMPolicy = "continue";
+          LimitCORE = 0;
+          ProtectHome = true;
+          ProtectSystem = "full";
+        };
+      };
+
+  # It cannot be confined: its replicas would inherit that.
+  agent =
+    unit "agent" "agent"
+      {
+        inherit (cfg) address;
+        node = cfg.name;
+        server = if cfg.servers == [ ] then "https://${socket 7700}" else cfg.servers;
+        data = "${state}/agent";
+        manage-host = true;
+        join = lib.mapNullable (file: "@${file}") cfg.agent.joinTokenFile;
+      }
+      {
+        path =
+          with pkgs;
+          [ config.nix.package iproute2 nftables slirp4netns util-linux ]
+          ++ containerTools
+          ++ lib.optionals cfg.agent.virtualMachines [ e2fsprogs qemu_kvm ];
+        environment = {
+          ICEFIELD_SYSTEM_PROFILE = profile;
+        }
+        // lib.optionalAttrs cfg.agent.virtualMachines {
+          ICEFIELD_GUEST_KERNEL = "${config.boot.kernelPackages.kernel}/${config.system.boot.loader.kernelFile}";
+          ICEFIELD_GUEST_INITRD = "${pkgs.callPackage ./guest-initrd.nix { inherit (config.system) modulesTree; }}/initrd";
+        };
+        serviceConfig = {
+          # The users of services pass through it to their own directories.
+          StateDirectory = "icefield";
+          StateDirectoryMode = "0711";
+          # Its memory holds secrets. Services can raise the limit for themselves.
+          LimitCORE = "0:infinity";
+          # Replicas keep running while the agent is replaced.
+          KillMode = "process";
+          Delegate = true;
+          # A machine of Kubernetes runs no agent.
+          SuccessExitStatus = 6;
+          RestartPreventExitStatus = 6;
+        };
+      };
+
+  mayRun = role: cfg.${role}.enable || !isStatic;
+
+  dynamicPorts = lib.splitString "-" (cfg.agent.settings.ports or "20000-31999");
 in
 {
+  # Every base imports this module, and its configuration may have another copy.
+  key = "services.icefield";
+
   options.services.icefield = {
-    enable = switch "Whether to run Icefield on this machine.";
+    enable = lib.mkEnableOption "Icefield";
 
     package = mkOption {
       type = types.package;
       description = "The package with the program.";
     };
+    name = mkOption {
+      type = types.str;
+      default = config.networking.hostName;
+      defaultText = lib.literalExpression "config.networking.hostName";
+      description = "The name of this machine's node and server.";
+    };
+    address = mkOption {
+      type = types.nullOr types.str;
+      default = null;
+      example = "10.0.0.11";
+      description = "The IP address for the cluster's traffic. Without one, the identity is found at run time.";
+    };
+    servers = mkOption {
+      type = types.listOf types.str;
+      default = [ ];
+      example = [ "https://10.0.0.1:7700" ];
+      description = "The URLs of the cluster's servers.";
+    };
+    openFirewall = mkOption {
+      type = types.bool;
+      default = false;
+      description = "Whether to open Icefield's ports and the range of dynamic ports. Fixed ports of services are not opened.";
+    };
 
     server = {
-      enable = switch "Whether this machine holds the cluster's state, with the others that do.";
-      name = text "The server's own name.";
-      listen = text "The address and port to listen on: `10.0.0.1:7700`.";
-      data = folder "/var/lib/icefield/server";
-      newCluster = switch "Whether to form a new cluster, if the folder is empty.";
-      join = list "URLs of servers whose cluster to join, if the folder is empty.";
-      joinTokenFile = maybe "The file with the join token (`icefield join-token create --as-server`).";
-      auditTo = list "Where the audit log is sent besides: `syslog`, or an https:// URL that takes JSON lines.";
+      enable = lib.mkEnableOption "a server, which holds the cluster's state";
+      newCluster = lib.mkEnableOption "forming a new cluster if the server has no data. Turn it off afterwards";
+      joinTokenFile = joinTokenFile "--as-server";
+      settings = settings "server" { audit-to = [ "syslog" ]; };
+    };
+
+    git = {
+      enable = lib.mkEnableOption "the server's endpoint for `git push`";
+      settings = settings "git serve" { nixpkgs = "github:NixOS/nixpkgs/nixos-unstable"; };
     };
 
     agent = {
-      enable = switch "Whether replicas run on this machine.";
-      node = text "The node's name, as the declaration has it.";
-      address = text "The address that replicas listen on and are reached by.";
-      servers = list "URLs of the cluster's servers; name all of them.";
-      data = folder "/var/lib/icefield/agent";
-      joinTokenFile = maybe "The file with the join token (`icefield join-token create --node NAME`).";
-      allowUsers = list "Users of this machine that services may run as, by name or number, besides those of their own.";
-      allowGroups = list "Groups of this machine that services may be in, by name or number, besides those of such users.";
-      allowCapabilities = list "Capabilities that services may have, such as NET_ADMIN.";
-      systemd = switch "Whether services are units of this machine's systemd: those of NixOS modules, which need it, and those of packages.";
-      dns = maybe "Where to answer DNS for the names of services, if not on `127.0.0.77:53`.";
-      substituters = list "Binary caches that have what Nix built for the cluster.";
-      trustedKeys = list "The public keys that it is signed with: `shop-1:…`.";
+      enable = lib.mkEnableOption "the agent, which runs replicas and switches systems";
+      containers = lib.mkEnableOption "Podman, for `container()` and `nixos()`" // { default = true; };
+      virtualMachines = lib.mkEnableOption "QEMU, for `microvm()` and for containers in virtual machines";
+      joinTokenFile = joinTokenFile "--node NAME";
+      settings = settings "agent" { allow-user = [ "postgres" ]; };
     };
   };
 
-  config = {
-    # For `icefield status` and the like.
-    environment.systemPackages = mkIf cfg.enable [ cfg.package ];
+  config = mkIf cfg.enable {
+    assertions = [
+      {
+        assertion = (cfg.server.enable || cfg.agent.joinTokenFile != null || cfg.servers != [ ]) -> isStatic;
+        message = "services.icefield.address is needed for a server, a join token or a list of servers.";
+      }
+      {
+        assertion = isStatic -> cfg.name != "" && (cfg.servers != [ ] || cfg.server.enable);
+        message = "services.icefield.address also needs services.icefield.name and services.icefield.servers.";
+      }
+      {
+        assertion = cfg.git.enable -> cfg.server.enable;
+        message = "services.icefield.git runs beside a server.";
+      }
+    ];
 
-    systemd.services.icefield-server = mkIf (cfg.enable && server.enable) (
-      unit "Icefield server" (
-        line (
-          [
-            "server"
-            "--name"
-            server.name
-            "--listen"
-            server.listen
-            "--data"
-            server.data
-          ]
-          ++ (if server.newCluster then [ "--new-cluster" ] else [ ])
-          ++ each "--join" server.join
-          ++ given "--token" (if server.joinTokenFile == null then null else "@${server.joinTokenFile}")
-          ++ each "--audit-to" server.auditTo
-        )
-      ) sandbox
-    );
+    environment.systemPackages = [ cfg.package ];
+    virtualisation.containers.enable = mkIf (cfg.agent.enable && cfg.agent.containers) (lib.mkDefault true);
 
-    systemd.services.icefield-agent = mkIf (cfg.enable && agent.enable) (
-      unit "Icefield agent" (
-        line (
-          [
-            "agent"
-            "--node"
-            agent.node
-            "--address"
-            agent.address
-            "--data"
-            agent.data
-            "--manage-host"
-          ]
-          ++ each "--server" agent.servers
-          ++ given "--join" (if agent.joinTokenFile == null then null else "@${agent.joinTokenFile}")
-          ++ each "--allow-user" agent.allowUsers
-          ++ each "--allow-group" agent.allowGroups
-          ++ each "--allow-capability" agent.allowCapabilities
-          ++ (if agent.systemd then [ "--systemd" "system" ] else [ ])
-          ++ given "--dns" agent.dns
-          ++ each "--substituter" agent.substituters
-          ++ each "--trusted-key" agent.trustedKeys
-        )
-      ) supervision
-    );
+    users.groups.icefield-server = { };
+    users.users.icefield-server = {
+      isSystemUser = true;
+      group = "icefield-server";
+    };
+
+    networking.firewall = mkIf cfg.openFirewall {
+      allowedTCPPorts =
+        lib.optional (mayRun "server") 7700
+        ++ lib.optionals (mayRun "agent") [ 7701 7702 7703 ]
+        ++ lib.optionals (mayRun "git") [ 7722 7723 ];
+      allowedTCPPortRanges = lib.optional (mayRun "agent") {
+        from = lib.toInt (lib.head dynamicPorts);
+        to = lib.toInt (lib.last dynamicPorts);
+      };
+      # Containers call other services through the mesh's proxy.
+      interfaces.podman0.allowedTCPPorts = [ 7704 ];
+    };
+
+    systemd.services = {
+      icefield-agent = agent;
+      icefield-git = git;
+      icefield-server = server;
+
+      # A switch restarts only the units of the previous system, and those of `icefield install` were in none.
+      icefield-takeover = {
+        description = "Replace the processes that `icefield install` has started";
+        wantedBy = [ "multi-user.target" ];
+        serviceConfig.Type = "oneshot";
+        script = ''
+          for unit in icefield-server icefield-git icefield-agent; do
+            if [ "/proc/$(systemctl show -P MainPID $unit)/exe" -ef /usr/local/bin/icefield ]; then
+              systemctl restart --no-block $unit
+            fi
+          done
+        '';
+      };
+
+      icefield-rollback = {
+        description = "Roll back a system that Icefield has not confirmed";
+        path = [ config.nix.package ];
+        # It runs a switch itself, maybe to a system without it, and also in emergency mode.
+        restartIfChanged = false;
+        unitConfig = {
+          X-StopOnRemoval = false;
+          DefaultDependencies = false;
+          IgnoreOnIsolate = true;
+        };
+        serviceConfig = {
+          ExecStart = "${pkgs.runtimeShell} ${./rollback.sh} ${cfg.agent.settings.data or "${state}/agent"} ${profile} /run systemctl reboot";
+          # Keeps systemd's own lines about each run out of the journal.
+          SyslogLevel = "warning";
+          LogLevelMax = "warning";
+        };
+      };
+    };
+
+    systemd.timers.icefield-rollback = {
+      wantedBy = [
+        "timers.target"
+        "emergency.target"
+      ];
+      unitConfig.DefaultDependencies = false;
+      timerConfig = {
+        OnActiveSec = "1s";
+        OnUnitInactiveSec = "30s";
+        AccuracySec = "5s";
+      };
+    };
   };
 }

@@ -24,6 +24,7 @@ mod drains;
 mod jobs;
 mod logs;
 mod namespaces;
+mod nixpkgs;
 mod packages;
 mod placing;
 mod platforms;

@@ -159,7 +159,9 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         assert!(
             status == 200
                 || operation.access == icefield_api::Access::Server
-                || ["node-", "base-", "package", "replica-", "forecast"].iter().any(|of| operation.id.starts_with(of)),
+                || ["node-", "base-", "package", "closure", "replica-", "forecast"]
+                    .iter()
+                    .any(|of| operation.id.starts_with(of)),
             "{path}: {status} {body}"
         );
         search.bytes(&path, body.as_bytes());

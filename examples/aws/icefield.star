@@ -14,7 +14,7 @@ terraform("aws_vpc_security_group_ingress_rule", "inside", {"security_group_id":
 terraform("aws_vpc_security_group_ingress_rule", "http",
     {"security_group_id": wall.id, "cidr_ipv4": "0.0.0.0/0", "ip_protocol": "tcp", "from_port": http, "to_port": http})
 
-base("std")
+base("std", image = "amazon", nixos = {"networking.firewall.allowedTCPPorts": [8080]})
 pool("web", count = var("count", default = 3), base = "std",
     machine = aws(type = var("type", default = "m7i.large"), subnet = subnet.id, settings = {"vpc_security_group_ids": [wall.id]}))
 

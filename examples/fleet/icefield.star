@@ -11,6 +11,7 @@ replicas = var("replicas", default = 300)
 
 base(
     "worker",
+    image = "qcow2",
     packages = ["htop", "tcpdump"],
     time = ntp(["0.pool.ntp.org", "1.pool.ntp.org"]),
     nixos = {"networking.firewall.enable": True, "networking.firewall.allowedTCPPorts": [22]},

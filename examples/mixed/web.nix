@@ -1,14 +1,9 @@
-# A package whose one program serves the folder `site`. It needs no nixpkgs, only Nix, a shell and Python.
+# A package whose one program serves the files of `site`. It needs no nixpkgs: this builder is built into Nix.
 derivation {
   name = "web";
   system = builtins.currentSystem;
-  builder = "/bin/sh";
-  script = ''
-    #!/bin/sh
-    exec python3 -m http.server --directory ${./site} --bind "$ICEFIELD_ADDRESS" "$PORT_HTTP"
-  '';
-  args = [
-    "-c"
-    "PATH=/usr/bin:/bin; mkdir -p $out/bin && printf %s \"$script\" > $out/bin/web && chmod +x $out/bin/web"
-  ];
+  builder = "builtin:buildenv";
+  manifest = builtins.toFile "manifest.nix" "[ ]";
+  # Active, with priority 5, and two paths.
+  derivations = [ "true" "5" "2" ./web ./site ];
 }

@@ -1,4 +1,1 @@
-import ./program.nix {
-  name = "api";
-  script = ./api.py;
-}
+import ./program.nix ./api

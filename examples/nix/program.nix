@@ -1,12 +1,11 @@
-# A package with one program: a script. With nixpkgs at hand this would be pkgs.writeScriptBin; it is written out so that the
-# example needs nothing but Nix, a shell and Python.
-{ name, script }:
+# Makes a package of a directory with scripts in `bin`. With nixpkgs this would be pkgs.writeScriptBin; the builder that is built into
+# Nix needs no download, and works in its sandbox.
+directory:
 derivation {
-  inherit name script;
+  name = baseNameOf directory;
   system = builtins.currentSystem;
-  builder = "/bin/sh";
-  args = [
-    "-c"
-    "PATH=/usr/bin:/bin; mkdir -p $out/bin && cp $script $out/bin/$name && chmod +x $out/bin/$name"
-  ];
+  builder = "builtin:buildenv";
+  manifest = builtins.toFile "manifest.nix" "[ ]";
+  # Active, with priority 5, and one path.
+  derivations = [ "true" "5" "1" directory ];
 }

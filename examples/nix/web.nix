@@ -1,4 +1,1 @@
-import ./program.nix {
-  name = "web";
-  script = ./web.py;
-}
+import ./program.nix ./web

@@ -1,16 +1,18 @@
-# Two services that are NixOS modules, run by a machine's systemd; docs/nix.md walks through it.
+# Two NixOS modules as services, each in a NixOS container; docs/nixos.md explains them.
 cluster("shop")
 
-node("node-a", cpu = 2, memory = "1GiB")
+node("node-a", cpu = 2, memory = "4GiB")
+node("node-b", cpu = 2, memory = "4GiB")
 
-service("guestbook",
-    run = nixos([nix_file("guestbook.nix")]),
-    cpu = "50m", memory = "64MiB",
-    ports = {"http": dynamic()},
-    health = http("/", port = "http", every = "1s"),
-    update = rolling(healthy_for = "1s", deadline = "15s", rollback = True))
+# Its root file system is on a volume.
+service("forge",
+    run = nixos([nix_file("forge.nix")], publish = {"http": 3000}),
+    memory = "1GiB",
+    ports = {"http": fixed(3000)},
+    health = http("/api/healthz", port = "http"))
 
-# A timer and what it starts: nothing of it stays, and it is a replica all the same.
-service("backup",
-    run = nixos([nix_file("backup.nix")]),
-    cpu = "50m", memory = "64MiB")
+# Without state, its replicas move freely.
+service("web",
+    run = nixos([nix_file("web.nix")], publish = {"http": 80}, ephemeral = True),
+    replicas = 2,
+    ports = {"http": dynamic()})

@@ -6,7 +6,7 @@
 cluster("press")
 
 # The switch is the grandmaster.
-base("cell", time = ptp(interface = "eth1", gptp = True, accuracy = "5us"))
+base("cell", image = "raw", time = ptp(interface = "eth1", gptp = True, accuracy = "5us"))
 node("plc", base = "cell", cpu = 2, memory = "2GiB")
 node("press", base = "cell", cpu = 2, memory = "2GiB")
 

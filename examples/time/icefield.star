@@ -3,7 +3,7 @@
 cluster("time")
 
 # A receiver on USB has no pulse per second, so it is good for tenths of a second.
-base("antenna", time = gps(device = "/dev/ttyACM0", serve_ntp = ["10.0.0.0/8"]))
+base("antenna", unmanaged = True, time = gps(device = "/dev/ttyACM0", serve_ntp = ["10.0.0.0/8"]))
 
 node("roof", base = "antenna", cpu = 2, memory = "2GiB")
 node("cellar", cpu = 2, memory = "2GiB")

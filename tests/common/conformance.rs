@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const SECRET: &str = "open \"sesame\" $HOME\n  please";
 
 const SERVICES: &str = r#"
 def program(name, script, env = {}, **more):
-    service(name, run = RUN, user = USER, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
+    service(name, run = RUN, cpu = "100m", memory = MEMORY, env = dict(env, SCRIPT = script.replace("$", "$$")),
         replicas = 0 if var("run", default = "yes") == "idle" else 1,
         update = rolling(healthy_for = "100ms", deadline = "2m"), **more)
 
@@ -52,8 +52,6 @@ pub(crate) struct Node {
     options: Vec<String>,
     /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.
     preparation: String,
-    /// The first process of the machine that the agent runs on, if that has a systemd of its own.
-    machine: Option<u32>,
     /// The control groups that an interrupted test has left under the node's name.
     earlier_groups: String,
 }
@@ -69,29 +67,11 @@ impl Node {
             name: format!("n{number}"),
             options: Vec::new(),
             preparation: String::new(),
-            machine: None,
+
             earlier_groups: String::new(),
         };
         node.earlier_groups = node.output_of(LIST_GROUPS);
         node
-    }
-
-    /// Has the agent run on the machine with this first process.
-    pub(crate) fn run_on(&mut self, machine: u32) {
-        self.machine = Some(machine);
-        self.prepare_agent(&format!(
-            r#"set -- nsenter --target {machine} --all --wd="$PWD" setpriv --pdeathsig KILL "$@""#
-        ));
-    }
-
-    /// Kills a process by the id that it has on the node.
-    fn kill(&self, pid: &Value) {
-        match self.machine {
-            Some(machine) => {
-                drop(self.output_of(&format!("nsenter --target {machine} --pid sh -c 'kill -KILL {pid}'")))
-            }
-            None => kill(pid),
-        }
     }
 
     /// Runs a script that gets the node's name as `$NODE` and its folder as `$DATA`, and returns its output.
@@ -226,10 +206,7 @@ impl Node {
                 r#"grep "$DATA/containers/podman/storage/overlay/.*merged" /proc/self/mounts"#,
                 LIST_GROUPS,
             ];
-            let mut left = left.map(|script| self.output_of(script)).concat();
-            if let Some(machine) = self.machine {
-                left += &self.output_of(&format!("ls /proc/{machine}/root/run/systemd/system | grep ^icefield-"));
-            }
+            let left = left.map(|script| self.output_of(script)).concat();
             let left: Vec<&str> =
                 left.lines().filter(|line| !self.earlier_groups.lines().any(|earlier| earlier == *line)).collect();
             if left.is_empty() {
@@ -262,17 +239,20 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     } else {
         "true"
     };
-    // Units get volumes only as a user that the machine has.
-    let user = if node.machine.is_some() { "\"nobody\"" } else { "None" };
-    node.declare(&format!(
-        "RUN = {run}\nUSER = {user}\nHOG = {hog:?}\nMEMORY = \"{memory}MiB\"\nFILES = \"{files}\"\n{SERVICES}"
-    ));
+    node.declare(&format!("RUN = {run}\nHOG = {hog:?}\nMEMORY = \"{memory}MiB\"\nFILES = \"{files}\"\n{SERVICES}"));
     assert_eq!(node.run_with(&["secret", "set", "key"], SECRET).code, Some(0));
     node.apply(&[]);
     let web = node.healthy("web");
     node.healthy("stubborn");
     assert_eq!(node.page(&web, "").as_deref(), Some("replica 0"));
-    let log = node.ok(&["logs", "web/0"]);
+    let mut log = node.ok(&["logs", "web/0"]);
+    if run.starts_with("nixos") {
+        // The journal has the lines of all units, each as `identifier[PID]: message`.
+        log = log
+            .split_inclusive('\n')
+            .filter_map(|line| Some(line.strip_prefix("main[")?.split_once("]: ")?.1))
+            .collect();
+    }
     assert!(log.contains("to output\nto errors\n"), "{log:?}");
     let usage = node.cluster.environment.json(["top", "--json"]);
     let used = usage.to_string();
@@ -288,12 +268,7 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
     if subject.has_limits {
         require::root();
-        // With cgroup v1, systemd does not learn the reason, and the agent does only if it looks before the cgroup is gone.
-        let knows_reason = node.machine.is_none() || Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
-        let reason = format!("out of memory (limit {memory}MiB)");
-        let is_reason =
-            |message: &str| message.contains(&reason) || !knows_reason && message.contains("killed by SIGKILL");
-        node.until("hog", &reason, |replica| replica["message"].as_str().is_some_and(is_reason));
+        node.says("hog", &format!("out of memory (limit {memory}MiB)"));
     }
     node.says("deaf", "liveness check did not pass within 1s");
     let later = node.until("crash", "it waits for its next start", |replica| replica["state"] == "failed");
@@ -335,14 +310,9 @@ fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
     assert_eq!((&node.healthy("web")["pid"], node.page(web, "starts").as_deref()), (&web["pid"], Some("started\n")));
 
     let other = |before: &Value, replica: &Value| replica["state"] == "healthy" && replica["pid"] != before["pid"];
-    node.kill(&web["pid"]);
+    kill(&web["pid"]);
     let second = node.until("web", "healed", |replica| other(web, replica));
     assert_eq!(node.page(&second, "starts").as_deref(), Some("started\nstarted\n"), "its volume stays");
-    // Units have no supervisor, and cannot be singletons.
-    if node.machine.is_some() {
-        return;
-    }
-
     // The supervisor has the fence of a singleton, so no program may outlive it.
     node.kill_agent();
     let stat = fs::read_to_string(format!("/proc/{}/stat", second["pid"])).unwrap();

@@ -79,6 +79,8 @@ impl TestEnvironment {
         let at = |name: &str| self.path(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
         self.set("ICEFIELD_NIX_STORE", store);
+        // The real program is too large to be copied into each store.
+        self.set("ICEFIELD_PROGRAM", "/bin/true");
         self.set("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n");
     }
 
@@ -93,6 +95,11 @@ impl TestEnvironment {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         path
+    }
+
+    /// Copies the files of an example to `directory` in the work directory.
+    pub(crate) fn copy_example(&self, name: &str, directory: &str) {
+        output(Command::new("cp").arg("-rT").arg(example(name)).arg(self.path(directory)));
     }
 
     /// Returns the command with this environment's home folder, and without the settings of the person who runs the

@@ -8,7 +8,7 @@
       modulesPath = "${self}/nixos/modules";
       at = foldl' (set: name: set.${name} or { });
       nixosSystem =
-        { system, modules }:
+        { system, modules, ... }:
         let
           given = filter builtins.isAttrs (map (module: if isPath module then import module else module) modules);
           values = path: filter (value: value != { }) (map (module: at module path) given);

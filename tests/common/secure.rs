@@ -139,18 +139,19 @@ impl SecureCluster {
         arguments
     }
 
-    /// Starts an agent for which the folder `from` is mounted over the folder `to`, so that it has its own store as on
-    /// a separate machine.
-    pub(crate) fn agent_apart(
-        &mut self,
-        node: &str,
-        more: &[&str],
-        variables: &BTreeMap<String, String>,
-        (from, to): (&Path, &Path),
-    ) {
-        let mut command =
-            self.agent_command(node, more, &format!("mount --bind '{}' '{}'", from.display(), to.display()));
-        self.start_process(node, &mut command, variables);
+    /// Joins an agent that switches systems, as on a separate machine: it sees `NODE-store` in place of the directory `store`, and has
+    /// `NODE-run` for /run.
+    pub(crate) fn nixos_agent(&mut self, node: &str, more: &[&str]) {
+        let store = self.environment.path("store").display().to_string();
+        let own = self.environment.path(node).display().to_string();
+        let url = format!("local?store={store}&state={own}-state&log={own}-log");
+        let setup = format!(
+            "mkdir -p {store} {own}-store {own}-run {own}-profiles; mount --bind {own}-store {store}
+             export ICEFIELD_NIX_STORE='{url}' NIX_REMOTE='{url}' NIX_RUN_DIRECTORY={own}-run XDG_CACHE_HOME={own}-xdg
+             set -- \"$@\" --system-profile {own}-profiles/system --system-run {own}-run"
+        );
+        let token = self.token(&["join-token", "create", "--node", node]);
+        self.agent_after(node, &[&["--join", &token], more].concat(), &setup);
     }
 
     /// Starts an agent in a mount namespace of its own, after a script whose arguments are the agent's command line.

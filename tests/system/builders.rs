@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use icefield_lab::require;
 
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, example};
+use crate::common::{DevCluster, PATIENCE, TestEnvironment};
 
 /// A configuration of Nix without build users, sandbox and network.
 const NIX: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
@@ -108,10 +108,7 @@ fn nodes_with_a_label_build() {
          node(\"node-b\", cpu = 2, memory = \"1GiB\")\n\
          service(\"idle\", run = exec([\"sleep\", \"1000\"]), cpu = \"10m\", memory = \"8MiB\")\n",
     );
-    for entry in fs::read_dir(example("nix")).unwrap() {
-        let entry = entry.unwrap();
-        environment.write(&format!("shop/{}", entry.file_name().display()), &fs::read_to_string(entry.path()).unwrap());
-    }
+    environment.copy_example("nix", "shop");
     let at = |name: &str| environment.path(name).display().to_string();
     let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
     let shop = at("shop");
@@ -143,7 +140,7 @@ fn nodes_with_a_label_build() {
 
     // If the login fails, nothing is built, and the error says so.
     fs::remove_file(builder.folder.join("user.pub")).unwrap();
-    let web = environment.path("shop/web.py");
+    let web = environment.path("shop/web/bin/web");
     fs::write(&web, fs::read_to_string(&web).unwrap() + "# changed\n").unwrap();
     let output = build("role=builder");
     let printed = String::from_utf8_lossy(&output.stderr);

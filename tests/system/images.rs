@@ -22,7 +22,7 @@ fn a_pool_of_any_size_has_one_image() {
     require::program("nix");
     let mut environment = TestEnvironment::new();
     environment.use_own_store();
-    environment.write("fleet/nixos.nix", icefield_lab::NIXOS_WITH_IMAGES);
+    environment.write("fleet/nixos.nix", icefield_lab::NIXOS);
     environment.write(
         "fleet/icefield.star",
         r#"
@@ -45,21 +45,13 @@ pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory 
     assert!(image["name"].as_str().unwrap().ends_with("-image-web-qcow2"), "{image}");
     let disk: Value = serde_json::from_str(&read(&image, "disk.qcow2")).unwrap();
     assert_eq!(
-        (&disk["variant"], &disk["settings"][0]["environment"]["systemPackages"]),
-        (&json!("qemu"), &json!(["htop"]))
+        (&disk["variant"], &disk["settings"]["environment"]["systemPackages"]),
+        (&json!("icefield-qcow2"), &json!(["htop"]))
     );
-    let command =
-        disk["settings"][1]["systemd"]["services"]["icefield-agent"]["serviceConfig"]["ExecStart"].as_str().unwrap();
-    let (path, arguments) = command.split_once(' ').unwrap();
-    assert!(
-        arguments.starts_with("machine join") && fs::read(path).unwrap() == fs::read(&program).unwrap(),
-        "{command}"
-    );
-
     let again = build(&["-D", "count=7"]);
     assert_eq!((&again["origin"], &again["name"]), (&json!("unchanged"), &image["name"]));
     fs::write(&program, "#!/bin/sh\n").unwrap();
-    assert_ne!(build(&[])["name"], image["name"]);
+    assert_eq!(build(&[])["origin"], "built");
 
     assert!(read(&build(&["--format", "google"]), "disk.tar.gz").contains("google-compute"));
     let netboot = build(&["--format", "netboot"]);

@@ -1,17 +1,14 @@
 //! A node in its intended form: systemd is its first process, and runs the agent as a service.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use icefield_lab::{Hosts, require};
-use serde_json::{Value, json};
+use icefield_lab::require;
 
-use crate::common::conformance::{Node, Subject, conform};
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{all_healthy, example, replicas, request, service};
+use crate::common::{all_healthy, replicas};
 use crate::control_group::{self, ControlGroup};
 
 /// The targets that systemd needs to start. They replace those of the machine that runs the tests.
@@ -102,8 +99,9 @@ impl Drop for Machine {
     }
 }
 
-/// A service that runs in addition to those of the example.
-const PROGRAM: &str = r#"
+const FILE: &str = r#"
+cluster("shop")
+node("n1", cpu = 2, memory = "1GiB")
 service("web", run = nix(nix_text("web", """
     derivation {
       name = "web"; system = builtins.currentSystem; builder = "/bin/sh"; PATH = "/bin:/usr/bin";
@@ -133,22 +131,14 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     let store = format!("local?store={store}&state={0}&log={0}/log", at("state").display());
     cluster.environment.set("ICEFIELD_NIX_STORE", store);
     cluster.environment.set("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstituters =\n");
-    let nixos = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/common/nixos.nix");
-    cluster.environment.set("ICEFIELD_NIXPKGS", nixos.display().to_string());
-    for module in ["guestbook.nix", "backup.nix"] {
-        cluster
-            .environment
-            .write(&format!("shop/{module}"), &fs::read_to_string(example("nixos").join(module)).unwrap());
-    }
-    let declared = fs::read_to_string(example("nixos/icefield.star")).unwrap().replace("node-a", "n1");
-    let file = cluster.environment.write("shop/icefield.star", &(declared + PROGRAM));
+    let file = cluster.environment.write("shop/icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
 
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
     let command = cluster.environment.command();
     let variables = command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
     let exports: String = variables.map(|(name, value)| format!("export {name}={}\n", quoted(value))).collect();
-    let arguments = cluster.agent_arguments("n1", &["s1"], &joining_for_modules(&token));
+    let arguments = cluster.agent_arguments("n1", &["s1"], &["--join", &token, "--systemd=system"]);
     let words: Vec<String> = arguments.iter().map(|word| quoted(word.to_str().unwrap())).collect();
     let program = quoted(command.get_program().to_str().unwrap());
     let script = cluster.environment.write("agent.sh", &format!("{exports}exec {program} {}\n", words.join(" ")));
@@ -158,32 +148,14 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     fs::write(at("units/agent.service"), agent).unwrap();
     let machine = Machine::start(&manager, &at("units"), "agent.service");
     let reported = || fs::read_to_string(&log).unwrap_or_default();
-    let healthy = |status: &Value| all_healthy(status) && replicas(status).len() == 3;
+
     wait_for(&format!("the agent to come up: {}", reported()), || machine.property("agent.service", "MainPID") != "0");
-    let status = cluster.until("all is healthy", &["status", "--json"], healthy);
+    let status = cluster.until("all is healthy", &["status", "--json"], all_healthy);
 
-    // The dynamic user exists as long as its services run, and owns their files.
-    let unit =
-        |end: &str| machine.units().into_iter().find(|name| name.ends_with(end)).unwrap_or_else(|| panic!("{end}"));
-    let guestbook = unit("-guestbook.service");
-    let pid = machine.property(&guestbook, "MainPID");
-    assert_eq!(machine.property(&guestbook, "DynamicUser"), "yes");
-    let user = fs::metadata(machine.path(&format!("proc/{pid}/status"))).unwrap().uid();
-    assert!((61_184..=65_519).contains(&user), "{user} is not of the numbers for such users");
-    let page = machine.path("var/lib/private/guestbook/index.html");
-    assert_eq!((fs::metadata(&page).unwrap().uid(), &*fs::read_to_string(&page).unwrap()), (user, "Our guests\n"));
-    assert_eq!(machine.property(&guestbook, "Slice"), guestbook.replace("-guestbook.service", ".slice"));
-
-    // Timers and programs of packages are units as well.
-    let of = |status: &Value, name: &str| {
-        let services = status["services"].as_array().unwrap();
-        services.iter().find(|service| service["name"] == name).unwrap()["replicas"][0].clone()
-    };
-    assert_eq!(of(&status, "backup")["pid"], Value::Null);
-    let logged = |service: &str| cluster.environment.ok(["logs", service]);
-    wait_for("what the timer starts", || logged("backup/0").contains("saved"));
     let web = machine.units().into_iter().find(|name| name.contains("-web-") && name.ends_with("@0.service")).unwrap();
-    assert_eq!(machine.property(&web, "MainPID"), of(&status, "web")["pid"].to_string());
+    let pid = machine.property(&web, "MainPID");
+    assert_eq!(pid, replicas(&status)[0]["pid"].to_string());
+    assert_ne!(fs::metadata(machine.path(&format!("proc/{pid}/status"))).unwrap().uid(), 0);
 
     // Another size reaches the unit that runs.
     wait_for("less CPU for web", || machine.property(&web, "CPUWeight").parse().is_ok_and(|weight: u32| weight < 10));
@@ -196,116 +168,15 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     });
     fs::remove_file(machine.path(&format!("run/systemd/system/{web}"))).unwrap();
     wait_for("it to restore the unit", || machine.units().contains(&web));
-    assert_eq!((machine.property(&guestbook, "MainPID"), machine.property(&guestbook, "NRestarts")), (pid, "0".into()));
-    let after = cluster.until("all is healthy again", &["status", "--json"], healthy);
-    for name in ["backup", "guestbook", "web"] {
-        assert_eq!(
-            (&of(&after, name)["pid"], &of(&after, name)["restarts"]),
-            (&of(&status, name)["pid"], &0.into()),
-            "{name}"
-        );
-    }
+    assert_eq!((machine.property(&web, "MainPID"), machine.property(&web, "NRestarts")), (pid, "0".into()));
+    let after = cluster.until("all is healthy again", &["status", "--json"], all_healthy);
+    assert_eq!(
+        (&replicas(&after)[0]["pid"], &replicas(&after)[0]["restarts"]),
+        (&replicas(&status)[0]["pid"], &0.into())
+    );
 
-    // A service that is no longer declared is removed, together with its user and its files.
+    // A service that is no longer declared is removed.
     cluster.environment.write("shop/icefield.star", "cluster(\"shop\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\n");
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     wait_for("nothing to be left", || machine.units().is_empty());
-    wait_for("its user to be gone", || {
-        fs::read_dir(machine.path("run/systemd/dynamic-uid")).is_ok_and(|users| users.count() == 0)
-    });
-    assert!(!machine.path("etc/guestbook").exists());
-}
-
-/// A module whose only unit runs the script of a service of the conformance suite.
-const MODULE: &str = r#"{
-  systemd.services.main = {
-    wantedBy = [ "multi-user.target" ];
-    serviceConfig.ExecStart = ''/bin/sh -c 'eval "$$SCRIPT"' '';
-  };
-}"#;
-
-#[test]
-fn modules_conform() {
-    require::root();
-    require::programs(&["nix", "unshare", "/bin/busybox"]);
-    let manager = control_group::manager();
-    let mut node = Node::new(40);
-    let environment = &mut node.cluster.environment;
-    environment.use_own_store();
-    environment.write("main.nix", MODULE);
-    environment.write("nixos.nix", include_str!("../common/nixos.nix"));
-    let units = environment.write("units/log", "");
-    let machine = Machine::start(&manager, units.parent().unwrap(), "");
-    node.run_on(machine.first);
-    node.join(&["--systemd", "system", "--allow-user", "nobody", "--allow-user", "root"]);
-    let run = r#"nixos([nix_file("main.nix")], nixpkgs = "./nixos.nix")"#;
-    conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
-}
-
-/// Two modules that run `caller.py` of the mesh's tests, of which only `web` may call `api`. The other one's name begins like its slice's.
-const CALLERS: &str = r#"cluster("c")
-node("n41", cpu = 4, memory = "4GiB")
-for name in ["web", "web-0"]:
-    service(name, run = nixos([nix_file("main.nix")], nixpkgs = "./nixos.nix"), ports = {"orders": dynamic()}, health = tcp("orders"),
-        env = {"SCRIPT": 'exec /usr/bin/python3 -c "$$CALLER"', "CALLER": PROGRAM}, uses = ["api"])
-service("api", run = exec(["/usr/bin/python3", "-m", "http.server", "$PORT_HTTP"]), ports = {"http": 7080}, health = tcp("http"))
-mesh()
-allow("web", to = "api")
-"#;
-
-#[test]
-fn the_mesh_knows_modules_by_their_control_groups() {
-    require::root();
-    require::programs(&["nix", "unshare", "ip", "nft"]);
-    let manager = control_group::manager();
-    let hosts = Hosts::new(1).expect("cannot create network namespaces");
-    Hosts::enter(&hosts.namespace(1)).unwrap();
-    let (mut cluster, address) = (SecureCluster::start_at(Hosts::address(1)), Hosts::address(1).to_string());
-    let environment = &mut cluster.environment;
-    environment.use_own_store();
-    environment.write("c/main.nix", MODULE);
-    environment.write("c/nixos.nix", include_str!("../common/nixos.nix"));
-    let file = environment
-        .write("c/icefield.star", &CALLERS.replace("PROGRAM", &format!("{:?}", include_str!("mesh/caller.py"))));
-    let machine = Machine::start(&manager, environment.write("units/log", "").parent().unwrap(), "");
-    let (token, mut agent) = (cluster.token(&["join-token", "create"]), Command::new("nsenter"));
-    agent.args(["--target", &machine.first.to_string(), "--all", "setpriv", "--pdeathsig", "KILL"]);
-    let own = cluster.environment.command();
-    agent.envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    agent.arg(own.get_program()).args(["agent", "--node", "n41", "--address", &address]);
-    agent.args(joining_for_modules(&token)).args(["--server", &cluster.url("s1"), "--data"]).arg(cluster.data("n41"));
-    cluster.start_process("n41", &mut agent, &BTreeMap::new());
-    cluster.until_heard(&["n41"]);
-    cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
-
-    let status_of = |caller: &str, order: Value| {
-        let status = cluster.environment.json(["status", "--json"]);
-        let port = &service(&status, caller)["replicas"][0]["ports"]["orders"];
-        let answers = request(&format!("http://{address}:{port}/"), "POST", &order.to_string()).1;
-        serde_json::from_str::<Value>(&answers).unwrap()[0][0].clone()
-    };
-    let mut read = Command::new("nsenter");
-    read.args(["--target", &machine.first.to_string(), "--mount", "cat"])
-        .arg(cluster.data("n41").join("private/mesh/proxy.json"));
-    let config: Value = serde_json::from_slice(&read.output().unwrap().stdout).unwrap();
-    let api = json!({"to": "", "at": [config["mesh"]["targets"]["api"]["first"], 7080]});
-    wait_for("an allowed call", || status_of("web", api.clone()) == 200);
-    assert_eq!(status_of("web-0", api.clone()), 403);
-    assert_eq!(status_of("web-0", json!({"to": "", "at": [address, 7080]})), 0, "nor around the mesh");
-    // The slice of the replica goes with its process, and the rule must still hold for the next one.
-    let status = cluster.environment.json(["status", "--json"]);
-    let before = &service(&status, "web")["replicas"][0]["pid"];
-    let unit = machine.units().into_iter().find(|name| {
-        name.ends_with("-main.service") && machine.property(name, "MainPID").parse().ok() == before.as_u64()
-    });
-    machine.ask(&["kill", "--signal=KILL", &unit.unwrap()]).unwrap();
-    cluster.until("it runs again", &["status", "--json"], |status| {
-        all_healthy(status) && service(status, "web")["replicas"][0]["pid"] != *before
-    });
-    assert_eq!(status_of("web", api), 200);
-}
-
-/// Returns the options of an agent that joins with `token` and can run NixOS modules.
-fn joining_for_modules(token: &str) -> [&str; 4] {
-    ["--join", token, "--systemd=system", "--allow-user=root"]
 }

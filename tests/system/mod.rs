@@ -19,6 +19,7 @@ mod machine;
 mod mesh;
 mod nix;
 mod nix_strangers;
+mod nixos;
 mod nomad;
 mod observe;
 mod peers;

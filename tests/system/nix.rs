@@ -20,10 +20,8 @@ impl Shop {
     fn new() -> Self {
         require::program("nix");
         let mut shop = Self { environment: TestEnvironment::new() };
-        for entry in fs::read_dir(example("nix")).unwrap() {
-            let entry = entry.unwrap();
-            shop.environment.write(entry.file_name().to_str().unwrap(), &fs::read_to_string(entry.path()).unwrap());
-        }
+        shop.environment.copy_example("nix", "");
+        shop.environment.set("ICEFIELD_PROGRAM", "/bin/true");
         // An evaluation can write only to the folders of its store.
         let count = shop.environment.path("state/count");
         let script = format!(
@@ -41,11 +39,11 @@ impl Shop {
 
     /// Changes the answer of a service.
     fn write(&self, name: &str, status: u32, text: &str) {
-        let program = fs::read_to_string(example("nix").join(format!("{name}.py"))).unwrap();
+        let program = fs::read_to_string(example("nix").join(format!("{name}/bin/{name}"))).unwrap();
         let before = format!("STATUS, TEXT = 200, b\"hello from {name}\\n\"");
         assert!(program.contains(&before));
         let after = format!("STATUS, TEXT = {status}, b\"{text}\\n\"");
-        self.environment.write(&format!("{name}.py"), &program.replace(&before, &after));
+        self.environment.write(&format!("{name}/bin/{name}"), &program.replace(&before, &after));
     }
 
     /// Returns the number of evaluations so far.
@@ -177,12 +175,12 @@ fn dev_builds_serves_and_goes_back() {
     // If a service does not build, everything stays as it was.
     let good = shop.environment.path("web.nix");
     let text = fs::read_to_string(&good).unwrap();
-    fs::write(&good, text.replace("web.py", "no-such-thing.py")).unwrap();
+    fs::write(&good, text.replace("./web", "./no-such-thing")).unwrap();
     let log = shop.environment.path("home");
     cluster.until("dev has said so", |_| {
         let logs = walk(&log).into_iter().filter(|path| path.ends_with("dev.log"));
         let printed: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
-        printed.contains("no-such-thing.py") && printed.contains("the cluster stays as it was")
+        printed.contains("no-such-thing") && printed.contains("the cluster stays as it was")
     });
     assert_eq!(pid(&changed, "web"), pid(&cluster.status(), "web"));
 
@@ -258,39 +256,14 @@ fn what_is_shown_of_a_node_is_what_it_runs() {
     }
 }
 
-/// A flake with NixOS configurations, and the small part of NixOS that they need: merging modules and building a
-/// system.
 const INFRA: &str = r#"{
-  outputs =
-    _:
-    let
-      inherit (builtins) foldl' isAttrs isFunction mapAttrs;
-      merge = a: b: a // mapAttrs (name: value: if isAttrs value && isAttrs (a.${name} or null) then merge a.${name} value else value) b;
-      load = module: let value = if isAttrs module then module else import module; in if isFunction value then value { } else value;
-      nixosSystem =
-        system: modules:
-        let
-          set = foldl' merge { } (map load modules);
-          toplevel = derivation {
-            name = "nixos-system";
-            inherit system;
-            builder = "/bin/sh";
-            args = [ "-c" "printf %s \"$text\" > $out" ];
-            text = builtins.toJSON set;
-          };
-        in
-        {
-          config = merge set { system.build.toplevel = toplevel; };
-          extendModules = more: nixosSystem system (modules ++ more.modules);
-        };
-    in
-    {
-      nixosConfigurations = {
-        web = nixosSystem "x86_64-linux" [ ./web.nix ];
-        "DB.example" = nixosSystem "x86_64-linux" [ { services.db.enable = true; } ];
-        broken = throw "there is no such option";
-      };
+  outputs = _: {
+    nixosConfigurations = {
+      web = import ./nixos.nix { system = "x86_64-linux"; modules = [ ./web.nix ]; };
+      "DB.example" = import ./nixos.nix { system = "x86_64-linux"; modules = [ ]; };
+      broken = throw "there is no such option";
     };
+  };
 }
 "#;
 
@@ -301,6 +274,7 @@ fn configurations_of_a_flake_become_nodes() {
     let web = "{ networking.interfaces.eth0.ipv4.addresses = [ { address = \"10.0.0.1\"; } ]; }";
     environment.write("infra/web.nix", web);
     environment.write("infra/flake.nix", INFRA);
+    environment.write("infra/nixos.nix", icefield_lab::NIXOS);
     let infra = environment.path("infra");
     let file = environment.path("fleet.star");
     let (folder, out) = (infra.to_str().unwrap(), file.to_str().unwrap());
@@ -354,55 +328,8 @@ fn configurations_of_a_flake_become_nodes() {
     let report = build();
     assert_eq!((report["evaluated"].as_u64(), report["known"].as_u64()), (Some(1), Some(1)), "{report:#}");
     let path = Shop::paths(&report).pop().unwrap().1;
-    let built = fs::read_to_string(path).unwrap();
+    let built = fs::read_to_string(format!("{path}/settings.json")).unwrap();
     assert!(built.contains("\"quiet\":true") && built.contains("10.0.0.1"), "{built}");
     environment.write("infra/web.nix", &web.replace("10.0.0.1", "10.0.0.7"));
     assert_eq!(build()["evaluated"].as_u64(), Some(2), "the whole flake goes in");
-}
-
-#[test]
-fn the_nixos_module_gives_commands_that_the_program_knows() {
-    let shop = Shop::new();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let files: Vec<_> = walk(&root.join("nix"));
-    assert!(files.len() >= 3);
-    for file in &files {
-        let parsed = Command::new("nix-instantiate").arg("--parse").arg(file).output().unwrap();
-        assert!(parsed.status.success(), "{}: {}", file.display(), String::from_utf8_lossy(&parsed.stderr));
-    }
-    let expression = format!(
-        r#"let config = (import {root}/crates/emit/tests/nix/lib.nix).evaluate {{
-             arguments = {{ }};
-             modules = [ {root}/nix/module.nix {{ services.icefield = {{
-               enable = true;
-               package = {{ type = "derivation"; name = "icefield"; outPath = "/package"; }};
-               server = {{ enable = true; name = "s1"; listen = "10.0.0.1:7700"; newCluster = true; }};
-               agent = {{ enable = true; node = "n1"; address = "10.0.0.11"; servers = [ "https://a" "https://b" ];
-                         joinTokenFile = "/root/100% $token"; trustedKeys = [ "shop-1:x=" ]; systemd = true; dns = "127.0.0.1:53"; }};
-             }}; }} ];
-           }}; in builtins.mapAttrs (_: unit: unit.serviceConfig.ExecStart) config.systemd.services"#,
-        root = root.canonicalize().unwrap().display()
-    );
-    let evaluated = Command::new("nix-instantiate")
-        .args(["--eval", "--strict", "--json", "--expr", &expression, "--store", &shop.store()])
-        .env("NIX_CONFIG", CONFIG)
-        .output()
-        .unwrap();
-    assert!(evaluated.status.success(), "{}", String::from_utf8_lossy(&evaluated.stderr));
-    let starts: Value = serde_json::from_slice(&evaluated.stdout).unwrap();
-    for (name, role) in [("icefield-server", "server"), ("icefield-agent", "agent")] {
-        let words: Vec<String> = starts[name]
-            .as_str()
-            .unwrap()
-            .split("\" \"")
-            .map(|word| word.trim_matches('"').replace("%%", "%").replace("$$", "$"))
-            .collect();
-        assert_eq!((words[0].as_str(), words[1].as_str()), ("/package/bin/icefield", role));
-        // The program must know every option.
-        let help = shop.environment.ok([role, "--help"]);
-        for option in words.iter().filter(|word| word.starts_with("--")) {
-            assert!(help.contains(option.as_str()), "{role} has no {option}");
-        }
-    }
-    assert!(starts["icefield-agent"].as_str().unwrap().contains("\"@/root/100%% $$token\""), "{starts:#}");
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use icefield_lab::require;
 use serde_json::{Value, json};
 
-use crate::common::{DevCluster, TestEnvironment, all_healthy, example};
+use crate::common::{DevCluster, TestEnvironment, all_healthy};
 use crate::systemd::Systemd;
 
 const CONFIG: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
@@ -22,32 +22,6 @@ service("web",
     env = {"GREETING": "50% of $ICEFIELD_SERVICE", "COST": "5$$"},
     ports = {"http": dynamic()},
     health = http("/", port = "http", every = "200ms"))
-service("db",
-    run = nixos([nix_file("db.nix")], nixpkgs = "./nixpkgs"),
-    replicas = 1, cpu = "50m", memory = "64MiB", ports = {"sql": dynamic()})
-"#;
-
-const MODULE: &str = r#"{ ... }: {
-  systemd.units."db.service" = {
-    text = "[Unit]\nDescription=A database\n\n[Service]\nExecStart=/bin/sh -c 'echo listening on $PORT_SQL; exec sleep 1000'\nRestart=always\n";
-    wantedBy = [ "multi-user.target" ];
-  };
-}
-"#;
-
-/// The part of NixOS that the module needs.
-const EVAL_CONFIG: &str = r#"{ system, modules }:
-let
-  set = builtins.foldl' (all: module: all // (import module { })) { } modules;
-  write = name: text: derivation {
-    inherit name system text;
-    builder = "/bin/sh";
-    args = [ "-c" "PATH=/bin:/usr/bin; mkdir $out; printf %s \"$text\" > $out/$name" ];
-  };
-in
-{
-  config.systemd.units = builtins.mapAttrs (name: unit: unit // { unit = write name unit.text; }) (set.systemd.units or { });
-}
 "#;
 
 /// Returns the settings of a unit by name. An empty value clears the earlier ones.
@@ -74,18 +48,12 @@ fn words(line: &str) -> Vec<String> {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "each step needs those before it")]
 fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
     require::program("nix");
     let systemd = Systemd::start();
     let mut environment = TestEnvironment::new();
-    for entry in fs::read_dir(example("nix")).unwrap() {
-        let entry = entry.unwrap();
-        environment.write(entry.file_name().to_str().unwrap(), &fs::read_to_string(entry.path()).unwrap());
-    }
+    environment.copy_example("nix", "");
     let file = environment.write("icefield.star", SPEC);
-    environment.write("db.nix", MODULE);
-    environment.write("nixpkgs/nixos/lib/eval-config.nix", EVAL_CONFIG);
     let store = environment.path("store").display().to_string();
     let state = environment.path("state").display().to_string();
     let store = format!("local?store={store}&real={store}&state={state}&log={state}/log");
@@ -156,19 +124,13 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
         (unit["after"].clone(), own["After"].clone()),
         (json!(["network-online.target"]), vec!["network-online.target".into()])
     );
-    assert_eq!(own["StartLimitIntervalSec"], [unit["startLimitIntervalSec"].to_string()]);
+    assert_eq!(own["StartLimitIntervalSec"], [unit["unitConfig"]["StartLimitIntervalSec"].to_string()]);
 
-    // The unit of a NixOS module is used without changes.
-    let service = of("icefield-node-a-db-0-", "-db.service");
-    assert_eq!(read(service), config["systemd"]["units"]["db.service"]["text"]);
-    assert_eq!(systemd.property(service, "ActiveState"), "active");
     for unit in &units {
         if unit.ends_with(".service") {
             assert_eq!(systemd.property(unit, "NeedDaemonReload"), "no", "{unit}");
         }
     }
-    let printed = environment.ok(["logs", "db/0"]);
-    assert!(printed.contains("listening on "), "{printed}");
     cluster.stop();
     assert!(systemd.units().is_empty(), "{:?}", systemd.units());
 }

@@ -85,12 +85,11 @@ impl Agent {
         }
         let instance = format!("{}-{}", config.node, Revision::of(&data.to_string_lossy()).short());
         let systemd = match config.systemd.clone() {
-            Some(systemd) => Systemd::open(systemd, config.nix.clone(), config.shim_command.clone()).await.map(Some),
+            Some(systemd) => Systemd::open(systemd, config.shim_command.clone()).await.map(Some),
             None => Ok(None),
         };
         let host = DriverHost {
             exec_dir: config.exec_dir.clone(),
-            has_systemd: matches!(systemd, Ok(Some(_))),
             separates_users: matches!(config.users, ServiceUsers::Own { .. }),
             shim: config.shim_command.clone(),
             dns: dns.as_ref().map(DnsServer::address),
@@ -131,7 +130,7 @@ impl Agent {
         Ok(Self { api, shutdown: Some(shutdown), work, dns, _lock: lock })
     }
 
-    /// Returns the names of the drivers that an agent would have on this machine, without a systemd. `path` is its `PATH`.
+    /// Returns the names of the drivers that an agent would have on this machine. `path` is its `PATH`.
     pub fn drivers_here(path: &str, nix: NixConfig, guests: &GuestConfig) -> Vec<String> {
         let environment = [("PATH".to_owned(), path.to_owned())].into();
         Drivers::new(DriverHost::new(Home::new("/"), environment, nix, guests)).names()

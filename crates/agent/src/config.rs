@@ -60,8 +60,7 @@ pub struct AgentConfig {
     pub ended_logs: EndedLogLimits,
     /// The settings for changing the node's NixOS system; `None` turns that off.
     pub system: Option<SystemConfig>,
-    /// The systemd instance that runs the units of `nixos(…)` and `nix(…)` services. Without one, `nixos(…)` services cannot run
-    /// here, and `nix(…)` services run under a supervisor like all others.
+    /// The systemd instance that runs `nix(…)` services. Without one, supervisors run them.
     pub systemd: Option<SystemdConfig>,
     /// The settings for virtual machines.
     pub guests: GuestConfig,

@@ -6,7 +6,7 @@ use icefield_spec::{Name, Revision, StorePath, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Heartbeat, Line, RolloutEntry, RolloutStatus, Stale, bounded};
+use crate::{Heartbeat, Line, RolloutEntry, RolloutState, RolloutStatus, Stale, bounded};
 
 /// A node's progress with a NixOS system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -131,8 +131,23 @@ pub struct BaseStatus {
     pub updated: u32,
     /// The number of further nodes whose agents activate no systems. They are skipped.
     pub unable: u32,
+    /// The number of nodes that still have to switch, without lost ones. Until the first has joined, these are all declared ones.
+    pub pending: u32,
+    /// The number of nodes that keep another system, because they are lost, have failed after the rollout, or were switched by hand.
+    pub held: u32,
     /// The rollout that is under way, or the last one. Its revisions are hashes of systems.
     pub rollout: RolloutStatus,
+}
+
+impl BaseStatus {
+    /// Returns the state of the rollout, which counts as failed if nodes stay on other systems.
+    pub fn outcome(&self) -> RolloutState {
+        if self.rollout.state == RolloutState::Done && self.unable + self.held > 0 {
+            RolloutState::Failed
+        } else {
+            self.rollout.state
+        }
+    }
 }
 
 /// The answer to a [`crate::RolloutAction`] on a base.

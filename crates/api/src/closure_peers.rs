@@ -13,6 +13,9 @@ pub struct ClosurePeers {
     /// The nodes to fetch from, the preferred one first; at most a handful. If the list is empty, this node is to fetch
     /// the closure from outside the fleet, for others too.
     pub peers: Vec<ClosurePeer>,
+    /// The closure's contents, if the servers have it and the node needs it. The node trusts these hashes like a signature.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest: Option<crate::ClosureManifest>,
 }
 
 /// A node that serves closures from its store.

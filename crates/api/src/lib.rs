@@ -12,6 +12,7 @@ mod base;
 mod bounded;
 mod checked_text;
 mod clock;
+mod closure_manifest;
 mod closure_peers;
 mod cluster_version;
 mod condition;
@@ -88,6 +89,7 @@ pub use autoscaling::{
 pub use base::{BaseHistory, BaseRolloutAnswer, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState};
 pub use checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use clock::{ClockBound, ClockReport, ClockState, ServerTime};
+pub use closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
 pub use closure_peers::{ClosurePeer, ClosurePeers};
 pub use cluster_version::ClusterVersion;
 pub use condition::{Alert, Condition, ConditionKind};

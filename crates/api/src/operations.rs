@@ -19,13 +19,13 @@ use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, 
 use crate::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
-    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosurePeers, DeniedCalls, DeviceAuthorization, Done,
-    DrainReport, EndedLogs, EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer, EnrolRequest, EvaluateAnswer,
-    EvaluateRequest, Events, FilePart, FollowRequest, Follows, Forecast, GitCredential, GitUser, Heartbeat,
-    HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer,
-    JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginOptions, LoginRequest, LoginResponse, NodeAction,
-    NodeAddresses, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest, Operation,
-    PackageProgress, PastGeneration, PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem,
+    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers, ClosureProgress, DeniedCalls,
+    DeviceAuthorization, Done, DrainReport, EndedLogs, EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer,
+    EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest, Follows, Forecast, GitCredential,
+    GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest,
+    Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginOptions, LoginRequest, LoginResponse,
+    NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest,
+    Operation, PackageProgress, PastGeneration, PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem,
     RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin,
     RegistryLoginRequest, RelayAnswer, RelayBatch, Releases, RenewAnswer, RenewRequest, Replay, Repositories,
     Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep,
@@ -300,6 +300,11 @@ operations! {
             ("at", "The number of bytes before this part. If others are there, the part is ignored; an empty one asks."),
             ("size", "The size of the whole package, in bytes."),
         ]);
+    /// Adds a Nix closure to the cluster's cache, so that nodes trust it. A token for some namespaces can do so only by `git push`.
+    PublishClosure(ClosureManifest) -> ClosureProgress =
+        post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).works_for(60);
+    /// Returns the contents of a closure in the cluster's cache, by the last part of its path.
+    GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", DeployerOfAll, Read);
     /// Returns the description of a package, as a binary cache of Nix has it.
     GetPackageInfo() -> Text = get("package-info", "/v1/packages/{package}", Machine, Read).query(&[
         ("fetch", "`true` if the server is to get the package from the others first, if it lacks it."),

@@ -230,7 +230,7 @@ impl Write for Plain {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nar::fixture::nar_of;
+    use crate::nar::nar_of;
 
     fn check(compression: &Compression, bytes: &[u8]) -> io::Result<FileHashes> {
         let mut checker = Checker::new(compression, 1 << 20)?;

@@ -33,7 +33,7 @@ pub use fetch::{FetchError, FetchOptions, Fetcher, Peer, Peers, Source};
 pub use folder::{DamagedFile, Folder, FolderError, GcOptions, GcReport, Verification};
 pub use hash::{Hash, InvalidHash};
 pub use narinfo::{InvalidNarInfo, LARGEST_NARINFO, NarInfo};
-pub use packages::{LARGEST_PACKAGE, Packages, ReceiveError, UnpackedPackages};
+pub use packages::{LARGEST_PACKAGE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos};
 pub use push::{Destination, Push, PushError, Pushed};
 pub use server::{Cache, Closures, Limits, Security, Server, Tokens};
 pub use signature::{InvalidKey, PublicKey, SecretKey, Signature};

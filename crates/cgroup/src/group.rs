@@ -1,11 +1,12 @@
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use icefield_spec::{Bytes, Cpu};
 
 use super::hierarchy::{FOLDER, OwnGroups};
-use super::runtime::{in_all_hierarchies, with_subgroups};
+use super::runtime::in_all_hierarchies;
 use super::setting::{self, Setting};
 use super::tasks::task_limit;
 
@@ -121,8 +122,16 @@ impl Groups {
     }
 }
 
+/// Removes a tree of cgroups. A container may have made their paths longer than `PATH_MAX`, but its depth is limited.
 fn remove_with_subgroups(group: &Path) -> io::Result<()> {
-    with_subgroups(&[group.to_owned()]).iter().rev().try_for_each(fs::remove_dir)
+    let directory = fs::File::open(group)?;
+    for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))?.flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            // If this fails, so does the removal of its parent.
+            let _ = remove_with_subgroups(&entry.path());
+        }
+    }
+    fs::remove_dir(group)
 }
 
 /// Removes the two folders above a group, unless other replicas or agents still have groups in them.

@@ -17,6 +17,7 @@ pub use hierarchy::groups_of;
 pub use leftovers::Leftovers;
 pub use memory_kills::{killed_singly, last_killed, memory_kills};
 pub use runtime::{
-    group_for_monitor, groups_of_container, has_version_1, path_for_runtime, prepare_for_runtime, with_subgroups,
+    delegate_to_container, group_for_monitor, groups_of_container, has_version_1, path_for_runtime,
+    prepare_for_runtime, with_subgroups,
 };
 pub use tasks::most_tasks;

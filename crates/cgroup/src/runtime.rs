@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 use super::group::create_folders;
@@ -51,9 +52,33 @@ pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
 
 /// Returns the groups that Podman has made for a container within those of its replica.
 pub fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
-    let is_podmans =
-        |group: &PathBuf| group.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"libpod-"));
-    with_subgroups(groups).into_iter().filter(is_podmans).collect()
+    with_subgroups(groups).into_iter().filter(|group| is_podmans(group)).collect()
+}
+
+fn is_podmans(group: &Path) -> bool {
+    group.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"libpod-"))
+}
+
+/// Lets the user `owner` manage cgroups below the v2 cgroup of the container with the process `pid`. The files with the
+/// container's limits stay root's. See "Delegation" in the kernel's `cgroup-v2.rst`.
+///
+/// # Errors
+/// The container has no v2 cgroup of its own, or that cannot be changed.
+pub fn delegate_to_container(pid: u32, owner: u32) -> io::Result<()> {
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+    let path = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let mount = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"]
+        .into_iter()
+        .map(Path::new)
+        .find(|mount| mount.join("cgroup.controllers").exists());
+    let group = mount.zip(path).map(|(mount, path)| mount.join(path)).filter(|group| group.ancestors().any(is_podmans));
+    let group = group.ok_or_else(|| io::Error::other("systemd in a container needs cgroup v2"))?;
+    // The agent must be able to list and remove them all.
+    fs::write(group.join("cgroup.max.descendants"), (MOST - 16).to_string())?;
+    fs::write(group.join("cgroup.max.depth"), "10")?;
+    ["", "cgroup.procs", "cgroup.threads", "cgroup.subtree_control"]
+        .iter()
+        .try_for_each(|file| chown(group.join(file), Some(owner), Some(owner)))
 }
 
 /// Returns `groups` and the groups within them, outer ones first.

@@ -13,8 +13,8 @@ const SYSTEMD: &str = "the environment of a systemd unit";
 pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> {
     let mut known: BTreeSet<String> =
         unit.given_variables().into_iter().chain(unit.discovery_variable_names()).collect();
-    // Containers get their variables as arguments, and NixOS modules as Nix values. All others get them from systemd.
-    let in_systemd = matches!(unit.run, Run::Exec { .. } | Run::Nix { .. } | Run::Microvm { .. });
+    // Containers get their variables as arguments. All others get them from systemd.
+    let in_systemd = matches!(unit.run, Run::Exec { .. } | Run::Nix { .. } | Run::Nixos(_) | Run::Microvm { .. });
     for (variable, value) in &unit.env {
         let place = || format!("variable {variable}");
         text(service, value, &known, &place)?;
@@ -67,7 +67,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
             }
         }
         Run::Microvm(machine) => agents_only(service, sandbox::unwritable_of_microvm(machine)),
-        Run::Nixos { .. } => Ok(()),
+        Run::Nixos(_) => Ok(()),
     }
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
         }
         let is_refused = match unit.run {
             Run::Microvm { .. } => true,
-            Run::Nixos { .. } => is_secret(file),
+            Run::Nixos(_) => is_secret(file),
             Run::Exec { .. }
             | Run::Package { .. }
             | Run::Nix { .. }

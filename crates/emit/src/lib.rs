@@ -35,7 +35,7 @@ pub use envoy::{EnvoyGateway, EnvoyResources};
 pub use error::EmitError;
 pub use file::{File, Tree};
 pub use limits::{cpu_weight, kill_mode, stop_timeout};
-pub use nix::{base_files, nix_string};
+pub use nix::{MODULE_SOURCES, base_files, module_files, nix_string};
 pub use systemd::time_files;
 pub use systemd::word::{argument as unit_argument, assignment as unit_assignment, is_plain_path};
 pub use target::{Target, UnknownTarget};

@@ -13,7 +13,7 @@ pub(crate) fn environment_file(service: &ServiceName) -> String {
 /// Checks that the service's kind can have secrets as variables.
 pub(crate) fn check(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> {
     match &unit.run {
-        Run::Nixos { .. } | Run::Microvm { .. } if !unit.secret_env.is_empty() => {
+        Run::Nixos(_) | Run::Microvm { .. } if !unit.secret_env.is_empty() => {
             Err(EmitError::Secrets { service: service.clone(), kind: unit.run.kind() })
         }
         _ => Ok(()),

@@ -50,6 +50,18 @@ impl Artefacts {
         Ok(())
     }
 
+    /// Copies the file `source` to the relative `path`, and adds that to the list.
+    pub(crate) fn copy(&mut self, source: &Path, path: &Path) -> Result<(), CommandError> {
+        let target = self.folder.join(path);
+        // The last copy may be read-only, like its source.
+        let _ = fs::remove_file(&target);
+        let copied =
+            fs::create_dir_all(target.parent().unwrap_or(&self.folder)).and_then(|()| fs::copy(source, &target));
+        copied.map_err(|error| cannot("write", &target, &error))?;
+        self.now.insert(path.display().to_string());
+        Ok(())
+    }
+
     /// Adds the files at `paths`, which have been written already, to the list.
     pub(crate) fn add(&mut self, paths: Vec<String>) {
         self.now.extend(paths);

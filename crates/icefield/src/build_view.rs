@@ -47,6 +47,7 @@ impl BuildListener for BuildView {
                 live.now.insert(title.clone(), (Instant::now(), String::new()));
                 (!live.text.is_live()).then(|| format!("building {title} …"))
             }
+            Event::Warning(_) => end_line(target, &event),
             ended => {
                 live.now.remove(&title);
                 end_line(target, &ended)
@@ -81,12 +82,13 @@ impl BuildListener for BuildView {
     }
 }
 
-/// Returns a line about the end of the build of `target`; `None` for events that are not worth a line.
+/// Returns a line about a warning or the end of the build of `target`; `None` for events that are not worth a line.
 pub(crate) fn end_line(target: &Target, event: &Event<'_>) -> Option<String> {
     let title = target.title();
     match event {
         Event::Built(took) => Some(format!("{} built {title} in {:.1} s", style("✓").green(), took.as_secs_f64())),
+        Event::Warning(warning) => Some(format!("{} {title}: {warning}", style("warning:").yellow())),
         Event::Failed(_) => Some(format!("{} {title} could not be built", style("✗").red())),
-        Event::Cached | Event::Started | Event::Output(_) => None,
+        Event::Cached | Event::Evaluated | Event::Started | Event::Output(_) => None,
     }
 }

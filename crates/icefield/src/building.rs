@@ -5,7 +5,8 @@ use std::sync::atomic::AtomicBool;
 use clap::Args;
 use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_nix::{
-    Build, BuildCache, Builder, Built, Event, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed, targets,
+    Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed,
+    targets,
 };
 use icefield_spec::{Millis, Spec};
 
@@ -25,19 +26,18 @@ use crate::packages;
 pub(crate) struct BuildArguments {
     #[command(flatten)]
     pub(crate) nix: NixArguments,
-    /// The nixpkgs to use if the file names none: a path or a flake reference
-    #[arg(
-        long,
-        env = "ICEFIELD_NIXPKGS",
-        value_name = "REFERENCE",
-        default_value = "github:NixOS/nixpkgs/nixos-26.05"
-    )]
-    nixpkgs: String,
+    /// The nixpkgs to use if the file names none: a path or a flake reference [default: the input `nixpkgs` of the flake beside the
+    /// file, or else nixos-26.05]
+    #[arg(long, env = "ICEFIELD_NIXPKGS", value_name = "REFERENCE")]
+    nixpkgs: Option<String>,
+    /// Put this program into systems and images instead of the running one. It must run on the machines; that of ./dist is static
+    #[arg(long, env = "ICEFIELD_PROGRAM", value_name = "FILE")]
+    program: Option<PathBuf>,
     /// Build on this machine instead of the local one, written as for `nix --builders` (ssh-ng://node-1); may be given several
     /// times
     #[arg(long, value_name = "MACHINE")]
     builder: Vec<String>,
-    /// Copy the results to this store, from which the nodes fetch them (https://…, file://…, ssh-ng://…)
+    /// Copy the results to this store instead of the cluster's own cache (https://…, file://…, ssh-ng://…)
     #[arg(long, env = "ICEFIELD_CACHE", value_name = "URL")]
     pub(crate) cache: Option<String>,
     /// Sign the results with the secret key in this file (`nix key generate-secret` makes one)
@@ -68,6 +68,9 @@ pub(crate) struct BuildArguments {
     /// True in the sandbox of a push.
     #[arg(skip)]
     pub(crate) sandboxed: bool,
+    /// True to evaluate, and to build nothing.
+    #[arg(skip)]
+    pub(crate) evaluate_only: bool,
 }
 
 /// The options for the Nix program and its store.
@@ -168,7 +171,8 @@ impl BuildArguments {
     /// Returns these options as arguments for another process.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut all = self.nix.arguments();
-        all.extend(["--nixpkgs".into(), OsString::from(&self.nixpkgs)]);
+        all.extend(self.nixpkgs.iter().flat_map(|nixpkgs| ["--nixpkgs".into(), nixpkgs.into()]));
+        all.extend(self.program.iter().flat_map(|program| ["--program".into(), program.into()]));
         for builder in &self.builder {
             all.extend(["--builder".into(), OsString::from(builder)]);
         }
@@ -204,8 +208,12 @@ impl BuildArguments {
             None => text.to_owned(),
         };
         let nix = NixArguments { nix: local(self.nix.nix.as_ref()).into(), nix_store: Some(store) };
-        let nixpkgs = local(self.nixpkgs.as_ref()).display().to_string();
-        (Self { nix, nixpkgs, builder: Vec::new(), cache: None, key: None, impure: false, ..self.clone() }, readable)
+        let nixpkgs = self.nixpkgs.as_ref().map(|nixpkgs| local(nixpkgs.as_ref()).display().to_string());
+        let program = self.program.as_deref().map(local);
+        (
+            Self { nix, nixpkgs, program, builder: Vec::new(), cache: None, key: None, impure: false, ..self.clone() },
+            readable,
+        )
     }
 
     /// Packs the files and builds the programs that `spec` needs, and writes their store paths into it. If there is nothing to build, Nix need not be installed.
@@ -215,6 +223,9 @@ impl BuildArguments {
         scope: &Scope<'_>,
         listener: &dyn BuildListener,
     ) -> Result<Builds, BuildFailure> {
+        if self.evaluate_only {
+            return self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix));
+        }
         let mut watched = packages::pack(spec, scope.folder)?;
         let sources = ImageSources {
             folder: scope.folder,
@@ -239,19 +250,20 @@ impl BuildArguments {
         Ok(Builds { watched, ..builds })
     }
 
-    /// Builds the targets that `choose` returns, signs the results, and copies them to the cache.
-    pub(crate) fn with_nix(
-        &self,
-        scope: &Scope<'_>,
-        listener: &dyn BuildListener,
-        choose: impl FnOnce(&icefield_nix::Scope, &Nix) -> Result<Targets, NixError>,
-    ) -> Result<Builds, BuildFailure> {
-        let nix = Nix::find(self.nix.config())?;
+    /// Returns the program for systems and images.
+    pub(crate) fn program(&self) -> PathBuf {
+        self.program.clone().unwrap_or_else(|| crate::own_binary().into())
+    }
+
+    /// Returns the settings for evaluating the Nix expressions of `scope`.
+    pub(crate) fn nix_scope(&self, scope: &Scope<'_>) -> Result<icefield_nix::Scope, BuildFailure> {
         let wanted = icefield_nix::Scope {
             folder: scope.folder.to_path_buf(),
             nixpkgs: self.nixpkgs.clone(),
             // For Nix, an empty variable is not the same as none: it then searches nowhere.
             search_path: std::env::var("NIX_PATH").ok(),
+            lock: LockFile::read(scope.folder)?,
+            program: self.program(),
             bases: scope.bases,
             impure: self.impure,
             sandboxed: self.sandboxed,
@@ -260,7 +272,39 @@ impl BuildArguments {
         if !self.impure {
             refuse_private_folder(scope.folder)?;
         }
-        let wanted = choose(&wanted, &nix)?;
+        Ok(wanted)
+    }
+
+    /// Adds the flakes of `used` that the lock file lacks.
+    fn extend_lock(
+        &self,
+        scope: &icefield_nix::Scope,
+        used: &LockFile,
+        listener: &dyn BuildListener,
+    ) -> Result<(), NixError> {
+        let mut lock = scope.lock.clone();
+        for (flake, locked) in used.flakes.iter().filter(|(flake, _)| !scope.lock.flakes.contains_key(*flake)) {
+            if self.sandboxed {
+                listener.note(&format!("{flake} is not pinned: run `icefield lock`, and commit {}", LockFile::NAME));
+            } else {
+                listener.note(&format!("{}: pinned {flake} to {locked}", LockFile::NAME));
+                lock.flakes.insert(flake.clone(), locked.clone());
+            }
+        }
+        if lock == scope.lock { Ok(()) } else { lock.write(&scope.folder) }
+    }
+
+    /// Builds the targets that `choose` returns, signs the results, and copies them to the cache.
+    pub(crate) fn with_nix(
+        &self,
+        scope: &Scope<'_>,
+        listener: &dyn BuildListener,
+        choose: impl FnOnce(&icefield_nix::Scope, &Nix) -> Result<Targets, NixError>,
+    ) -> Result<Builds, BuildFailure> {
+        let nix = Nix::find(self.nix.config())?;
+        let settings = self.nix_scope(scope)?;
+        let wanted = choose(&settings, &nix)?;
+        self.extend_lock(&settings, &wanted.lock, listener)?;
         let cache = BuildCache::new(home()?.join("nix"));
         let builder = Builder {
             nix: &nix,
@@ -268,6 +312,7 @@ impl BuildArguments {
             jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MOST_AT_A_TIME),
             timeout: self.build_timeout.duration(),
             builders: self.builder.clone(),
+            evaluate_only: self.evaluate_only,
             stop: listener.stop(),
         };
         let done = builder.build(&wanted.targets, &|target, event| listener.on_event(target, event))?;
@@ -280,10 +325,14 @@ impl BuildArguments {
             return Err(BuildFailure { error, watched: wanted.watched.into_iter().collect() });
         }
         let paths: Vec<_> = built.iter().map(|built| built.path.clone()).collect();
-        if let Some(key) = &self.key {
+        if let Some(key) = &self.key
+            && !self.evaluate_only
+        {
             nix.sign(&paths, key)?;
         }
-        if let Some(cache) = &self.cache {
+        if let Some(cache) = &self.cache
+            && !self.evaluate_only
+        {
             nix.copy_to(&paths, cache)?;
         }
         Ok(Builds { built, known, watched: wanted.watched.into_iter().collect() })
@@ -301,7 +350,13 @@ fn hint_for(failure: &NixError) -> Option<&'static str> {
     } else if matches!(failure, NixError::OutOfMemory { .. }) {
         Some("--impure lifts the limit; use it for files that you trust")
     } else if failure.lacks_source() {
-        Some("a flake in a git repository has only the files that `git add` was run for")
+        Some(
+            "a flake has only the files that `git add` was run for; a module, those in the declaration's directory that git does not ignore",
+        )
+    } else if failure.lacks_hardware() {
+        Some(
+            "give the base its hardware-configuration.nix, or image = \"qcow2\" if its nodes boot an image, or unmanaged = True",
+        )
     } else if failure.is_about_sandbox() {
         Some("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust")
     } else {

@@ -10,7 +10,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
     ("Reach into running replicas", &["exec", "cp", "port-forward", "top"]),
     (
         "Change a cluster",
-        &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build"],
+        &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build", "lock"],
     ),
     ("Deploy from git, team by team", &["git", "follow", "declaration"]),
     (

@@ -47,6 +47,11 @@ pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     })
 }
 
+/// Returns true for a cluster without certificates, which runs on this machine only.
+pub(crate) fn is_development(client: &Client) -> bool {
+    client.servers().iter().all(|url| url.starts_with("http://"))
+}
+
 /// Warns on standard error if an answer may be out of date.
 pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
     if let Some(stale) = stale {

@@ -1,7 +1,7 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use icefield_nix::Configuration;
+use icefield_nix::{Configuration, Deployment};
 use icefield_spec::{Bytes, Cpu, Name};
 
 /// A declaration generated from the NixOS configurations of a flake: a node and a base for each.
@@ -36,29 +36,62 @@ impl Imported {
         let _ = write!(out, "\ncluster({})\n", quoted(self.cluster.as_str()));
         let mut taken: BTreeMap<Name, &str> = BTreeMap::new();
         for (configured, configuration) in &self.configurations {
-            let node =
-                name_of(configured).ok_or_else(|| format!("{configured:?} has nothing that could name a node"))?;
+            let node = name_of(configured.strip_prefix("colmena.").unwrap_or(configured));
+            let node = node.ok_or_else(|| format!("{configured:?} has nothing that could name a node"))?;
             if let Some(other) = taken.insert(node.clone(), configured) {
                 return Err(format!("{other:?} and {configured:?} would both be the node {node}"));
             }
-            let node = quoted(node.as_str());
+            let name = node;
+            let node = quoted(name.as_str());
             let flake = quoted(&format!("{}#{configured}", self.flake));
             let _ = write!(out, "\nbase({node}, flake = {flake})\nnode({node}, base = {node}");
-            if let [address] = &*configuration.addresses {
+            let addresses = addresses(configuration);
+            if let [address] = addresses {
                 let _ = write!(out, ", address = {}", quoted(address));
             }
             let _ = write!(out, ", cpu = {}, memory = {}", amount(self.cpu), quoted(&self.memory.to_string()));
             if configuration.system != "x86_64-linux" {
                 let _ = write!(out, ", system = {}", quoted(&configuration.system));
             }
+            let tags =
+                configuration.deployment.iter().flat_map(|deployment| &deployment.tags).filter_map(|tag| name_of(tag));
+            let labels: BTreeSet<String> = tags.map(|tag| format!("\"{tag}\": \"true\"")).collect();
+            if !labels.is_empty() {
+                let _ = write!(out, ", labels = {{{}}}", Vec::from_iter(labels).join(", "));
+            }
             out.push_str(")\n");
-            if let [_, _, ..] = &*configuration.addresses {
+            out.extend(configuration.deployment.iter().map(|deployment| notes(&name, deployment)));
+            if let [_, _, ..] = addresses {
                 let all = configuration.addresses.join(", ");
                 let _ = writeln!(out, "# It has several addresses, so name the one that others reach it by: {all}");
             }
         }
         Ok(out)
     }
+}
+
+/// Returns the candidates for a node's address. Colmena's target counts unless it is a name, which may be an alias of SSH.
+fn addresses(configuration: &Configuration) -> &[String] {
+    match configuration.deployment.as_ref().and_then(|deployment| deployment.target_host.as_ref()) {
+        Some(host) if host.parse::<std::net::IpAddr>().is_ok() => std::slice::from_ref(host),
+        _ => &configuration.addresses,
+    }
+}
+
+/// Returns comments with the command that installs a node of Colmena, and with what is left out.
+fn notes(node: &Name, deployment: &Deployment) -> String {
+    let mut command = format!("icefield install --name {node}");
+    if let Some(host) = &deployment.target_host {
+        let user = deployment.target_user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
+        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        let port = deployment.target_port.map(|port| format!(":{port}")).unwrap_or_default();
+        command += &format!(" --on ssh://{user}{host}{port}");
+    }
+    let mut notes = format!("# {}\n", command.escape_debug());
+    if !deployment.keys.is_empty() {
+        let _ = writeln!(notes, "# Icefield does not upload its deployment.keys: {:?}", deployment.keys);
+    }
+    notes
 }
 
 /// Turns `text` into a valid name for a node or a cluster: in lower case, and with hyphens for all characters that a name
@@ -88,7 +121,7 @@ mod tests {
     fn imported(configurations: &[(&str, &str, &[&str])]) -> Imported {
         let one = |(name, system, addresses): &(&str, &str, &[&str])| {
             let addresses = addresses.iter().map(|&address| address.to_owned()).collect();
-            let configuration = Configuration { system: (*system).into(), addresses };
+            let configuration = Configuration { deployment: None, system: (*system).into(), addresses };
             ((*name).to_owned(), configuration)
         };
         Imported {

@@ -49,6 +49,7 @@ mod selection;
 mod source;
 mod ssh_keys;
 pub mod status_follower;
+mod system_changes;
 mod time_argument;
 mod token_argument;
 pub mod wanted;

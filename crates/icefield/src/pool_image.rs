@@ -24,9 +24,6 @@ use crate::token_argument::token_or_file;
 /// The options for getting an image.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageOptions {
-    /// Put this program into the image instead of the running one. It must run on the machines; that of ./dist is static
-    #[arg(long, value_name = "FILE")]
-    program: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) build: BuildArguments,
     /// Take an image of a root file system from --cache if this key has signed it (NAME:BASE64), besides that of --key; may be
@@ -97,10 +94,13 @@ impl ImageOptions {
                 "give it base = \"std\", and declare base(\"std\") for NixOS or base(\"std\", root = \"debian.tar\")",
             )
         })?;
-        let program = self.program.clone().unwrap_or_else(|| crate::own_binary().into());
+        let program = self.build.program();
         let name = format!("{pool}-{format}");
         let view = BuildView::new(self.build.logs);
         match &base.1.root {
+            Some(_) if self.build.evaluate_only => {
+                Err(CommandError::new("--dry-run is for NixOS images, and this base has a root"))
+            }
             Some(_) if machine.system != Machine::DEFAULT_SYSTEM => Err(CommandError::new(format!(
                 "pool {pool} is for {}, and images of a root file system are only for {}",
                 machine.system,
@@ -115,7 +115,7 @@ impl ImageOptions {
                     &view,
                 )
             }
-            None => self.of_nixos(spec, folder, (&name, format), (base, &machine.system), &program),
+            None => self.of_nixos(spec, folder, (&name, format), (base, &machine.system)),
         }
     }
 
@@ -125,25 +125,21 @@ impl ImageOptions {
         folder: &Path,
         (name, format): (&str, Format),
         (base, system): ((&Name, &Base), &str),
-        program: &Path,
     ) -> Result<PoolImage, CommandError> {
+        if let Some(declared) = base.1.image.as_deref().filter(|declared| *declared != format.name) {
+            return Err(CommandError::new(format!(
+                "base {} has image = {declared:?}, so its systems do not fit a {format} image",
+                base.0
+            ))
+            .hint("declare a base for each format"));
+        }
         let name: ServiceName =
             name.parse().map_err(|error| CommandError::caused_by("the pool's name is too long", &error))?;
-        let hash = File::open(program).and_then(Hash::read);
-        let hash =
-            hash.map_err(|error| CommandError::caused_by(format!("cannot read {}", program.display()), &error))?.hex();
-        let order = ImageOrder {
-            name: &name,
-            base,
-            system,
-            variant: format.variant,
-            disk: format.disk,
-            program: (program, &hash),
-        };
+        let order = ImageOrder { name: &name, base, system, format: format.name, disk: format.disk };
         let view = BuildView::new(self.build.logs);
-        let builds = self.build.with_nix(&Scope { folder, bases: true }, &view, |scope, nix| {
-            image_target(&spec.cluster, &order, scope, nix)
-        })?;
+        let builds = self
+            .build
+            .with_nix(&Scope { folder, bases: true }, &view, |scope, nix| image_target(spec, &order, scope, nix))?;
         let path = &builds.built.first().expect("a build without failures has a result").path;
         let origin = if builds.known == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
         Ok(PoolImage { name: path.base_name().to_owned(), folder: path.as_str().into(), origin })

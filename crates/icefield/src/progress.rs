@@ -49,6 +49,7 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
     for base in &status.bases {
         match base_progress(base) {
             Some(Ok(line)) => {
+                following += usize::from(base.rollout.phase == Some(RolloutPhase::Waiting));
                 asking += usize::from(needs_approval(&base.rollout));
                 waiting.push(line);
             }
@@ -170,14 +171,14 @@ pub(crate) fn service_progress(service: &ServiceStatus, without_place: usize) ->
 fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
     let name = &base.name;
     let rollout = &base.rollout;
-    match rollout.state {
-        RolloutState::Done | RolloutState::Superseded => None,
+    match base.outcome() {
+        RolloutState::Done | RolloutState::Superseded if base.pending == 0 => None,
         RolloutState::Failed => Some(Err(format!("base {name}: {}", rollout.message))),
         RolloutState::RolledBack => Some(Err(format!("base {name}: rolled back, because {}", rollout.message))),
         RolloutState::RollingBack => {
             Some(Ok(format!("base {name}: rolling back, because {}{}", rollout.message, since(rollout))))
         }
-        RolloutState::Progressing => {
+        RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
             let done = base.updated;
             let all = base.desired;
             let system = base.system.short();

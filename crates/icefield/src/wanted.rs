@@ -6,16 +6,17 @@ use icefield_api::{ApplyRequest, Declaration, StateVersion};
 use icefield_client::Client;
 use icefield_infra::Infrastructure;
 use icefield_lang::TeamContext;
-use icefield_spec::{DeclarationName, ServiceName, Spec};
+use icefield_spec::{Base, DeclarationName, ServiceName, Spec};
 
 use crate::args::{ClusterArgs, DeclarationArgs, SourceArgs};
+use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, build_services};
+use crate::building::{BuildArguments, Scope};
 use crate::command_error::CommandError;
-use crate::connect;
 use crate::platform::{self, Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
 use crate::selection::Selection;
 use crate::source::{Evaluated, Source, variables};
+use crate::{connect, output};
 
 /// The options that say what is to be in force.
 #[derive(Debug, Args)]
@@ -86,7 +87,18 @@ impl WantedArgs {
             }
             let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;
             infrastructure = own;
-            build_services(&mut spec, source.folder(), &build.on(builders, cluster)?)?;
+            let mut bases = name.is_none() && spec.bases.values().any(Base::needs_build);
+            if bases && connect::is_development(&connect::require(cluster)?) {
+                output::print_to_stderr(
+                    "Bases are left out: a development cluster does not change this machine's system.\n",
+                );
+                bases = false;
+            }
+            build.on(builders, cluster)?.build(
+                &mut spec,
+                &Scope { folder: source.folder(), bases },
+                &BuildView::new(build.logs),
+            )?;
             if name.is_some() { spec.into_workloads() } else { spec }
         };
         let request = ApplyRequest { declaration, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) };

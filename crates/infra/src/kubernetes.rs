@@ -101,7 +101,7 @@ impl KubernetesPool {
 
     /// Returns the NixOS modules that its image has beside its base.
     pub fn modules(&self) -> Vec<NixModule> {
-        let module = |name: &str, text: String| NixModule { name: name.into(), text };
+        let module = |name: &str, text: String| NixModule { name: name.into(), text, path: None };
         let mut modules = vec![module("kubernetes-node.nix", include_str!("kubernetes-node.nix").into())];
         if let KubernetesRole::ControlPlane(plane) = &self.role {
             let text = include_str!("kubernetes-control-plane.nix")

@@ -61,6 +61,5 @@ pub(crate) enum Component {
 #[derive(Debug, Clone)]
 pub(crate) struct NixCode {
     pub(crate) module: NixModule,
-    pub(crate) path: Option<String>,
     pub(crate) attribute: String,
 }

@@ -117,7 +117,7 @@ impl Kind {
 
 /// The content of a declaration.
 pub(crate) enum Declared {
-    Base(Base),
+    Base(Box<Base>),
     Node(Node),
     Pool(Pool),
     Namespace(Quota),
@@ -194,7 +194,7 @@ impl Declarations {
         let spec = &mut self.spec;
         match declared {
             Declared::Base(base) => {
-                spec.bases.insert(name, base);
+                spec.bases.insert(name, *base);
             }
             Declared::Node(node) => {
                 spec.nodes.insert(name, node);

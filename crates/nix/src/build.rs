@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::call::Call;
 use crate::target::Target;
-use crate::{BuildCache, Built, Nix, NixError};
+use crate::warnings::Warnings;
+use crate::{BuildCache, Built, Closure, Nix, NixError};
 
 /// Builds targets, several at a time.
 #[derive(Debug)]
@@ -23,6 +24,8 @@ pub struct Builder<'a> {
     pub timeout: Duration,
     /// The machines that build, in the syntax of `nix --builders`. If the list is empty, this machine builds.
     pub builders: Vec<String>,
+    /// True to build nothing. The results are then derivations, with empty closures.
+    pub evaluate_only: bool,
     /// A flag that makes the builder stop when it is set.
     pub stop: &'a AtomicBool,
 }
@@ -36,8 +39,12 @@ pub enum Event<'a> {
     Started,
     /// Nix or the build printed a line.
     Output(&'a str),
+    /// The evaluation, now or earlier, has printed this warning.
+    Warning(&'a str),
     /// The target was built in this time.
     Built(Duration),
+    /// The target was evaluated, and no more was asked for.
+    Evaluated,
     /// The build failed.
     Failed(&'a NixError),
 }
@@ -60,7 +67,8 @@ impl Builder<'_> {
     /// Fails if the store cannot be asked for its content.
     pub fn build(&self, targets: &[Target], on_event: &(dyn Fn(&Target, Event<'_>) + Sync)) -> Result<Build, NixError> {
         let mut outcomes: Vec<Option<Result<Built, NixError>>> = Vec::new();
-        let earlier: Vec<Option<Built>> = targets.iter().map(|target| self.cache.find(target)).collect();
+        let earlier: Vec<Option<Built>> =
+            targets.iter().map(|target| if self.evaluate_only { None } else { self.cache.find(target) }).collect();
         let paths: Vec<StorePath> = earlier.iter().flatten().map(|built| built.path.clone()).collect();
         let existing = self.nix.existing(&paths)?;
         let mut waiting = VecDeque::new();
@@ -70,6 +78,7 @@ impl Builder<'_> {
             let built = built.filter(|built| existing.paths.contains_key(&built.path));
             match built {
                 Some(built) => {
+                    built.warnings.iter().for_each(|warning| on_event(target, Event::Warning(warning)));
                     on_event(target, Event::Cached);
                     build.cached += 1;
                     outcomes.push(Some(Ok(built)));
@@ -111,8 +120,9 @@ impl Builder<'_> {
     fn build_one(&self, target: &Target, on_event: &(dyn Fn(&Target, Event<'_>) + Sync)) -> Result<Built, NixError> {
         on_event(target, Event::Started);
         let start = Instant::now();
-        let outcome = self.run(target, &|line| on_event(target, Event::Output(line)));
+        let outcome = self.run(target, &|event| on_event(target, event));
         match &outcome {
+            Ok(_) if self.evaluate_only => on_event(target, Event::Evaluated),
             Ok(_) => on_event(target, Event::Built(start.elapsed())),
             Err(error) => on_event(target, Event::Failed(error)),
         }
@@ -120,29 +130,43 @@ impl Builder<'_> {
     }
 
     /// Builds the target, with a single evaluation.
-    fn run(&self, target: &Target, on_line: &(dyn Fn(&str) + Sync)) -> Result<Built, NixError> {
+    fn run(&self, target: &Target, on_event: &(dyn Fn(Event<'_>) + Sync)) -> Result<Built, NixError> {
         let folder = self.cache.write(target)?;
         let what = target.title();
+        let warnings = Warnings::default();
+        let on_line = |line: &str| {
+            warnings.read(line);
+            on_event(Event::Output(line));
+        };
         let run = |command, confinement| {
             let call = Call::new(command, &*what).timeout(self.timeout).log(self.cache.log(target));
-            call.confined(confinement).on_line(on_line).stop(self.stop).run()
+            call.confined(confinement).on_line(&on_line).stop(self.stop).run()
         };
-        let mut command = target.evaluation.command(self.nix, &folder, &what, run)?;
+        let path = target.evaluation.derivation(self.nix, folder.path(), &what, run)?;
+        let mut built = Built {
+            kind: target.kind,
+            name: target.name.clone(),
+            system: target.system.clone(),
+            path,
+            closure: Closure::default(),
+            warnings: warnings.take(),
+        };
+        built.warnings.iter().for_each(|warning| on_event(Event::Warning(warning)));
+        if self.evaluate_only {
+            return Ok(built);
+        }
+        let mut command = target.evaluation.build_command(self.nix, &built.path);
         command.arg("--out-link").arg(self.cache.gc_root(target)?);
         if !self.builders.is_empty() {
             command.args(["--builders", &self.builders.join(" ; "), "--max-jobs", "0"]);
         }
         let answer = run(command, None)?;
-        let path =
+        built.path =
             output(&answer).ok_or_else(|| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })?;
-        let closure = self.nix.closure(&path)?;
-        let built =
-            Built { kind: target.kind, name: target.name.clone(), system: target.system.clone(), path, closure };
+        built.closure = self.nix.closure(&built.path)?;
         if target.uncacheable.is_none() {
             self.cache.store(target, &built)?;
         }
-        // After a failure, the folder remains for inspection.
-        let _ = std::fs::remove_dir_all(folder);
         Ok(built)
     }
 }

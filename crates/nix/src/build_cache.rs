@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use icefield_fs::Durability;
 use icefield_spec::{Revision, ServiceName, StorePath};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 
 use crate::expression::Files;
 use crate::target::{Kind, Target};
@@ -22,13 +23,15 @@ pub struct Built {
     pub path: StorePath,
     /// Everything that the result needs at runtime.
     pub closure: Closure,
+    /// The warnings of its evaluation.
+    pub warnings: Vec<String>,
 }
 
 /// The record of earlier builds, by the hash of all their inputs.
 ///
 /// ```text
 /// memo/<key>.json        the result
-/// work/<key>/build.nix   the expression for Nix
+/// work/<random>/         the expression, while Nix evaluates it
 /// logs/<name>-<key>.log  the output of Nix
 /// roots/<project>/…      links that protect the latest results from garbage collection
 /// ```
@@ -64,17 +67,20 @@ impl BuildCache {
             .map_err(NixError::file("write", &path))
     }
 
-    /// Writes the expression of `target`, and returns its folder.
-    pub(crate) fn write(&self, target: &Target) -> Result<PathBuf, NixError> {
-        let folder = self.folder.join("work").join(target.key.short());
-        write_files(&folder, &target.files)?;
-        if let Some(program) = &target.program {
-            let copy = folder.join("icefield");
-            // The copy of a failed build may be read-only, like its original.
-            let _ = fs::remove_file(&copy);
-            fs::copy(program, copy).map_err(NixError::file("copy", program))?;
+    /// Writes the expression of `target` into a new directory, and deletes the log of its last build.
+    pub(crate) fn write(&self, target: &Target) -> Result<TempDir, NixError> {
+        let work = self.folder.join("work");
+        let directory = fs::create_dir_all(&work)
+            .and_then(|()| tempfile::tempdir_in(&work))
+            .map_err(NixError::file("write", &work))?;
+        write_files(directory.path(), &target.files)?;
+        for (name, source) in &target.copies {
+            let copy = directory.path().join(name);
+            make_folder_of(&copy)?;
+            fs::copy(source, copy).map_err(NixError::file("copy", source))?;
         }
-        Ok(folder)
+        let _ = fs::remove_file(self.log(target));
+        Ok(directory)
     }
 
     pub(crate) fn log(&self, target: &Target) -> PathBuf {

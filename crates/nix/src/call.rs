@@ -59,7 +59,7 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Writes everything from standard error to a file.
+    /// Appends everything from standard error to a file.
     pub(crate) fn log(mut self, log: impl Into<PathBuf>) -> Self {
         self.log = Some(log.into());
         self
@@ -246,7 +246,7 @@ fn create(path: &Path) -> Result<File, NixError> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).map_err(NixError::file("create", folder))?;
     }
-    File::create(path).map_err(NixError::file("create", path))
+    File::options().create(true).append(true).open(path).map_err(NixError::file("create", path))
 }
 
 /// Returns the memory that a process has allocated and used, swapped or not.

@@ -16,6 +16,8 @@ pub struct Closure {
 pub struct ClosurePath {
     /// The path's size as an archive (NAR), in bytes.
     pub size: u64,
+    /// The hash of that archive, in any of the forms that Nix prints.
+    pub nar_hash: String,
     /// The paths that it refers to.
     pub references: Vec<StorePath>,
 }
@@ -59,7 +61,11 @@ impl Closure {
 fn closure_path(entry: &Value, store: &str) -> Option<ClosurePath> {
     let references = entry["references"].as_array()?.iter();
     let references = references.map(|reference| format!("{store}{}", reference.as_str()?).parse().ok());
-    Some(ClosurePath { size: entry["narSize"].as_u64()?, references: references.collect::<Option<_>>()? })
+    Some(ClosurePath {
+        size: entry["narSize"].as_u64()?,
+        nar_hash: entry["narHash"].as_str().unwrap_or_default().to_owned(),
+        references: references.collect::<Option<_>>()?,
+    })
 }
 
 #[cfg(test)]

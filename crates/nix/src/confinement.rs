@@ -8,7 +8,7 @@ use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -38,7 +38,12 @@ const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
 const KEPT: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
-    GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK";
+    GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK SUDO_UID";
+/// The XDG base directories: each variable with its default below the home directory.
+const XDG_CONFIG: (&str, &str) = ("XDG_CONFIG_HOME", ".config");
+const XDG_CACHE: (&str, &str) = ("XDG_CACHE_HOME", ".cache");
+const XDG_DATA: (&str, &str) = ("XDG_DATA_HOME", ".local/share");
+
 const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
 /// The most memory of an evaluation, in bytes. On a small machine, the limit is three quarters of its memory.
 const MAX_MEMORY: u64 = 8 << 30;
@@ -63,10 +68,8 @@ impl Confinement {
     /// Fails if there is no place for temporary files.
     pub(crate) fn new(config: &NixConfig, sources: &[PathBuf]) -> Result<Self, NixError> {
         let home = env::home_dir().unwrap_or_default();
-        let base = |name: &str, usual: &str| paths_in(name).next().unwrap_or_else(|| home.join(usual));
-        let (own, cache) =
-            (base("XDG_CONFIG_HOME", ".config").join("nix"), base("XDG_CACHE_HOME", ".cache").join("nix"));
-
+        let own = xdg_directory(XDG_CONFIG).join("nix");
+        let cache = xdg_directory(XDG_CACHE).join("nix");
         let mut readable: Vec<PathBuf> = SYSTEM.split_whitespace().map(PathBuf::from).collect();
         readable.push(own.join("registry.json"));
         readable.extend([".ssh/config", ".ssh/known_hosts"].map(|name| home.join(name)));
@@ -79,8 +82,12 @@ impl Confinement {
         // The cache comes first, because many machines mount /tmp with `noexec`.
         let temporary = folder_with_git(&cache).or_else(|_| folder_with_git(&env::temp_dir()));
         let temporary = temporary.map_err(NixError::file("put a program into", env::temp_dir()))?;
+        let link = temporary.path().join("config/nix");
+        fs::create_dir(temporary.path().join("config"))
+            .and_then(|()| symlink(&own, &link))
+            .map_err(NixError::file("create", &link))?;
         let mut writable = vec!["/nix".into(), "/dev/null".into(), cache, temporary.path().to_owned()];
-        writable.push(base("XDG_DATA_HOME", ".local/share").join("nix"));
+        writable.push(xdg_directory(XDG_DATA).join("nix"));
         writable.extend(STORE.into_iter().flat_map(paths_in));
         writable.extend(config.folders());
 
@@ -120,6 +127,9 @@ impl Confinement {
         command.env("NIX_USER_CONF_FILES", "/dev/null").env("NIX_CONFIG", &self.settings);
         // git ends if it cannot read the user's settings, and they may have credentials.
         command.env("GIT_CONFIG_GLOBAL", "/dev/null");
+        // So does Nix's libgit2, which ignores that variable.
+        command.env("HOME", self.temporary.path()).env(XDG_CONFIG.0, self.temporary.path().join("config"));
+        command.envs([XDG_CACHE, XDG_DATA].map(|directory| (directory.0, xdg_directory(directory))));
         // Root would open the store itself. On NixOS that takes a mount, which Landlock forbids.
         if paths_in("NIX_REMOTE").next().is_none() && std::os::unix::net::UnixStream::connect(DAEMON).is_ok() {
             command.env("NIX_REMOTE", "daemon");
@@ -151,6 +161,10 @@ pub(crate) fn hide_variables(command: &mut Command) {
 fn die_with_thread(command: &mut Command) {
     // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
     unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+}
+
+fn xdg_directory((variable, default): (&str, &str)) -> PathBuf {
+    paths_in(variable).next().unwrap_or_else(|| env::home_dir().unwrap_or_default().join(default))
 }
 
 /// Returns the paths in a variable that Nix inherits.

@@ -17,7 +17,7 @@ pub enum NixError {
     },
     /// The program does not exist.
     #[error(
-        "there is no program {program:?}; install Nix (nixos.org/download, or the package nix-bin of Debian), or name it by \
+        "there is no program {program:?}; install Nix (nixos.org/download, or the package nix-bin of Debian 13), or name it by \
          ICEFIELD_NIX"
     )]
     Absent {
@@ -25,7 +25,7 @@ pub enum NixError {
         program: String,
     },
     /// The installed Nix is too old.
-    #[error("{program} says it is {version:?}; Nix 2.8 or newer is needed")]
+    #[error("{program} says it is {version:?}; Nix 2.18 or newer is needed")]
     TooOld {
         /// The program.
         program: String,
@@ -137,7 +137,14 @@ impl NixError {
 
     /// True if a file is missing in Nix's copy of a flake.
     pub fn lacks_source(&self) -> bool {
-        self.output().lines().any(|line| line.contains("-source/") && line.contains("No such file"))
+        self.output().lines().any(|line| {
+            line.contains("source/") && ["No such file", "does not exist"].iter().any(|words| line.contains(words))
+        })
+    }
+
+    /// True if a NixOS system does not say what it boots from.
+    pub fn lacks_hardware(&self) -> bool {
+        ["your root file system", "boot.loader.grub.devices"].iter().any(|words| self.output().contains(words))
     }
 
     /// True if the build failed because Nix cannot use a sandbox.

@@ -1,6 +1,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use icefield_spec::StorePath;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
@@ -42,44 +43,43 @@ impl Evaluation {
         Self { mode, readable: scope.readable(), confined_to: scope.confined_to(has_flakes) }
     }
 
-    /// Returns the command that builds the expression in `folder`. Callers can add options to it.
-    ///
-    /// A confined Nix cannot make the sandbox of a build. So `run` has one evaluate the expression here, and the returned command only
-    /// builds the derivation.
+    /// Has `run` evaluate the expression in `folder`, and returns its derivation.
     ///
     /// # Errors
     /// Fails if the expression cannot be evaluated, or has a forbidden input. `what` describes the purpose in errors.
-    pub(crate) fn command(
+    pub(crate) fn derivation(
         &self,
         nix: &Nix,
         folder: &Path,
         what: &str,
         run: impl FnOnce(Command, Option<Confinement>) -> Result<String, NixError>,
-    ) -> Result<Command, NixError> {
+    ) -> Result<StorePath, NixError> {
         let sources = self.confined_to.as_ref().map(|paths| [paths.as_slice(), &[folder.to_owned()]].concat());
         if self.mode == EvaluationMode::Pure {
             check_inputs(nix, folder, "path:.", &self.readable, nix.confinement(sources.as_deref())?, what)?;
         }
-        let mut build = self.in_sandbox(nix, &["build", "--json", "--print-build-logs"]);
-        let Some(confinement) = nix.confinement(sources.as_deref())? else {
-            self.name_expression(&mut build, folder, None);
-            return Ok(build);
-        };
-        hide_variables(&mut build);
         let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
-        self.name_expression(&mut evaluate, folder, Some("drvPath"));
-        let answer = run(evaluate, Some(confinement))?;
-        let unreadable = |_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() };
-        build.arg(nix.outputs_of(&answer.parse().map_err(unreadable)?));
-        Ok(build)
+        self.name_expression(&mut evaluate, folder);
+        let answer = run(evaluate, nix.confinement(sources.as_deref())?)?;
+        answer
+            .parse()
+            .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
     }
 
-    /// Adds the arguments for the expression in `folder`, or for one of its attributes.
-    fn name_expression(&self, command: &mut Command, folder: &Path, attribute: Option<&str>) {
+    /// Returns the command that builds a derivation. It is a step of its own, because a confined Nix cannot make a build's sandbox.
+    pub(crate) fn build_command(&self, nix: &Nix, derivation: &StorePath) -> Command {
+        let mut build = self.in_sandbox(nix, &["build", "--json", "--print-build-logs", &format!("{derivation}^*")]);
+        if self.confined_to.is_some() {
+            hide_variables(&mut build);
+        }
+        build
+    }
+
+    /// Adds the arguments for the derivation of the expression in `folder`.
+    fn name_expression(&self, command: &mut Command, folder: &Path) {
         command.arg("--no-write-lock-file");
         if self.mode == EvaluationMode::Pure {
-            let attribute = attribute.map(|name| format!(".{name}")).unwrap_or_default();
-            command.current_dir(folder).arg(format!("path:.#build{attribute}"));
+            command.current_dir(folder).arg("path:.#build.drvPath");
             return;
         }
         if self.mode == EvaluationMode::Restricted {
@@ -92,7 +92,7 @@ impl Evaluation {
                 command.arg("-I").arg(entry);
             }
         }
-        command.arg("--impure").arg("--file").arg(folder.join(ROOT)).args(attribute);
+        command.arg("--impure").arg("--file").arg(folder.join(ROOT)).arg("drvPath");
     }
 
     /// Returns a command of Nix whose builds cannot read the user's files, unless the expression may.

@@ -61,6 +61,27 @@ impl Nix {
         Call::new(command, "checking what was built").run().map(drop)
     }
 
+    /// Copies the closures of `paths` into the directory `to` as they are. An initrd has store paths in compressed form, so a NixOS
+    /// system cannot be rewritten.
+    ///
+    /// # Errors
+    /// Nix fails.
+    pub fn export_unchanged(&self, paths: &[StorePath], to: &Path) -> Result<(), NixError> {
+        self.copy_to(paths, &self.cache_url(to))
+    }
+
+    /// Copies what [`Self::export_unchanged`] has written into this store. Nothing proves these paths, so an operator must have
+    /// built them.
+    ///
+    /// # Errors
+    /// A path is missing or damaged.
+    pub fn import_unchecked(&self, paths: &[StorePath], from: &Path) -> Result<(), NixError> {
+        check_cache(from).map_err(NixError::file("read", from))?;
+        let mut command = self.command(["copy", "--no-check-sigs", "--from", &self.cache_url(from)]);
+        command.args(paths.iter().map(StorePath::as_str));
+        Call::new(command, "taking over the systems").run().map(drop)
+    }
+
     fn cache_url(&self, folder: &Path) -> String {
         format!("file://{}?compression=none&store={}", folder.display(), self.config().store_folder())
     }

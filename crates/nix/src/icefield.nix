@@ -10,9 +10,6 @@ let
     intersectAttrs
     isAttrs
     isFunction
-    listToAttrs
-    mapAttrs
-    toJSON
     typeOf
     ;
 
@@ -45,6 +42,24 @@ let
       }";
 
   at = set: path: foldl' (value: name: if isAttrs value then value.${name} or null else null) set path;
+
+  # The system of a base. With an image format, it is that image's variant, so that machines can switch from their image to it.
+  base =
+    nixos: modules: settings:
+    let
+      whole = nixos (modules ++ [ (import ./icefield/base.nix settings) ]);
+      variants = {
+        google = "google-compute";
+        netboot = "icefield-netboot";
+        qcow2 = "icefield-qcow2";
+        raw = "icefield-raw";
+      };
+    in
+    rec {
+      inherit (whole) pkgs;
+      image = whole.config.system.build.images.${variants.${settings.format} or settings.format};
+      inherit (if settings.format == null then whole else image.passthru) config;
+    };
 in
 {
   fromFile =
@@ -106,50 +121,28 @@ in
       allowSubstitutes = false;
     };
 
-  # The whole system of a base.
-  system =
-    { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.toplevel;
+  # Like builtins.storePath, which pure evaluation lacks.
+  storePath = path: builtins.appendContext path { ${path}.path = true; };
 
-  # The image of a pool: a folder with `kernel`, `initrd` and `cmdline`, and with the file `disk` unless it boots by network.
-  image =
-    {
-      name,
-      nixos,
-      variant,
-      disk,
-    }:
-    let
-      inherit (nixos.config.system) build;
-      image = pick "this NixOS, which must be 25.05 or newer," [ "images" variant ] build;
-      inherit (image.passthru) config filePath;
-      inherit (config.system.boot.loader) kernelFile initrdFile;
-      ramdisk = if disk == null then config.system.build.netbootRamdisk else config.system.build.initialRamdisk;
-    in
-    nixos.pkgs.runCommand name { } ''
-      mkdir $out
-      ${if disk == null then "" else "ln -s ${image}/${filePath} $out/${disk}"}
-      ln -s ${config.system.build.kernel}/${kernelFile} $out/kernel
-      ln -s ${ramdisk}/${initrdFile} $out/initrd
-      cp ${
-        nixos.pkgs.writeText "cmdline" "init=${config.system.build.toplevel}/init ${toString config.boot.kernelParams}"
-      } $out/cmdline
-    '';
+  # A function from modules to a system. They get the inputs of the flake `self`, if there is one.
+  plain =
+    evalConfig: self: modules:
+    evalConfig {
+      inherit system modules;
+      specialArgs = if self == null then { } else { inherit self; inputs = self.inputs // { inherit self; }; };
+    };
 
-  # The files that a virtual machine boots from; see guest.nix.
-  guest =
-    { evalConfig, modules }: (evalConfig { inherit system modules; }).config.system.build.icefieldGuest;
-
-  # A function like eval-config.nix that adds modules to a configuration of a flake, unless that sets a reserved option.
-  extending =
+  # A function that adds modules to one of `configurations`, unless that sets a reserved option.
+  configured =
     {
       what,
-      flake,
-      configuration,
+      configurations,
+      name,
       reserved,
     }:
-    { modules, ... }:
+    modules:
     let
-      found = pick "the flake" [ "nixosConfigurations" configuration ] flake;
+      found = configurations.${name} or (throw "${what}: there is no configuration ${name}, only: ${toString (attrNames configurations)}");
       # NixOS gives most options a value in its own modules.
       nixos = toString found._module.specialArgs.modulesPath;
       isOwn = definition: builtins.substring 0 (builtins.stringLength nixos) (toString definition.file) != nixos;
@@ -168,138 +161,36 @@ in
     else
       throw "${what} sets ${concatStringsSep ", " refused}, which only the operator of the cluster may set";
 
-  # A configuration of a flake, with modules added to it.
-  extended =
-    {
-      what,
-      flake,
-      configuration,
-      modules,
-    }:
-    (pick what [ "nixosConfigurations" configuration ] flake).extendModules { inherit modules; };
+  # The rest take one of those two functions, and the user's modules.
+  container = nixos: modules: (nixos (modules ++ [ (import ./icefield/container.nix) ])).config.system.build.icefieldContainer;
 
-  # The whole system of a configuration of a flake, with modules added to it.
-  configured =
-    {
-      what,
-      flake,
-      configuration,
-      modules,
-    }:
+  guest = nixos: modules: settings: (nixos (modules ++ [ (import ./icefield/guest.nix settings) ])).config.system.build.icefieldGuest;
+
+  system =
+    nixos: modules: settings:
     let
-      found = pick what [ "nixosConfigurations" configuration ] flake;
-      whole = (found.extendModules { inherit modules; }).config.system.build.toplevel;
+      inherit (base nixos modules settings) config pkgs;
+      actual = pkgs.stdenv.hostPlatform.system;
     in
-    if whole.system == system then
-      whole
+    if actual == system then
+      config.system.build.toplevel
     else
-      throw "${what}: ${configuration} is a configuration for ${whole.system}; say so of its nodes by system =";
+      throw "this is a configuration for ${actual}; declare its nodes with system = \"${actual}\"";
 
-  # What NixOS modules add to a system: units, users, groups and files of /etc, as one file of JSON with the paths of all.
-  service =
-    {
-      name,
-      what,
-      evalConfig,
-      modules,
-    }:
+  # A directory with `kernel`, `initrd` and `cmdline`, and with the file `disk` unless it boots by network.
+  image =
+    nixos: modules: settings:
+    { name, disk }:
     let
-      configOf = modules: (evalConfig { inherit system modules; }).config;
-      without = configOf [ ];
-      own = configOf modules;
-
-      # What a service cannot bring along, because the whole machine has one of it.
-      wholes = {
-        "boot.kernelPackages" = config: at config [ "boot" "kernelPackages" "kernel" ];
-        "boot.kernelParams" = config: at config [ "boot" "kernelParams" ];
-        "boot.kernelModules" = config: at config [ "boot" "kernelModules" ];
-        "boot.extraModulePackages" = config: at config [ "boot" "extraModulePackages" ];
-        "boot.kernel.sysctl" = config: at config [ "boot" "kernel" "sysctl" ];
-        "boot.initrd.kernelModules" = config: at config [ "boot" "initrd" "kernelModules" ];
-        "boot.initrd.availableKernelModules" = config: at config [ "boot" "initrd" "availableKernelModules" ];
-        "boot.loader.grub.enable" = config: at config [ "boot" "loader" "grub" "enable" ];
-        "boot.loader.systemd-boot.enable" = config: at config [ "boot" "loader" "systemd-boot" "enable" ];
-        "boot.supportedFilesystems" = config: at config [ "boot" "supportedFilesystems" ];
-        "fileSystems" = config:
-          mapAttrs (_: one: {
-            device = one.device or null;
-            fsType = one.fsType or null;
-            options = one.options or null;
-          }) (config.fileSystems or { });
-        "swapDevices" = config: at config [ "swapDevices" ];
-        "hardware.firmware" = config: at config [ "hardware" "firmware" ];
-        "networking.hostName" = config: at config [ "networking" "hostName" ];
-      };
-      changed = filter (option: toJSON (wholes.${option} own) != toJSON (wholes.${option} without)) (attrNames wholes);
-
-      # The entries of a set that are not in it without the modules.
-      added =
-        path: describe:
-        let
-          before = at without path;
-          after = at own path;
-        in
-        if !isAttrs after then
-          { }
-        else
-          listToAttrs (
-            map (entry: {
-              name = entry;
-              value = describe entry after.${entry};
-            }) (filter (entry: !(isAttrs before && before ? ${entry})) (attrNames after))
-          );
-
-      # The entries that are in it with and without the modules, and are others with them.
-      altered =
-        path: describe:
-        let
-          before = at without path;
-          after = at own path;
-          isOther = entry: after ? ${entry} && describe entry before.${entry} != describe entry after.${entry};
-        in
-        if !(isAttrs before && isAttrs after) then [ ] else filter isOther (attrNames before);
-
-      unitOf = file: unit: {
-        inherit (unit) text;
-        path = "${unit.unit}/${file}";
-        wanted = unit.wantedBy or [ ] ++ unit.requiredBy or [ ] != [ ];
-      };
-      fileOf = _: file: "${file.source}";
-
-      # NixOS puts all units into one folder of /etc, so that one is always another.
-      isOwn = file: builtins.match "systemd/(system|user).*" file == null;
-      changedFiles =
-        map (file: "/etc/${file}") (filter isOwn (altered [ "environment" "etc" ] fileOf))
-        ++ altered [ "systemd" "units" ] unitOf;
-
-      # One that is switched off has a text all the same; NixOS keeps systemd from starting it.
-      isOff = file: !(own.systemd.units.${file}.enable or true);
-      withoutOff = units: removeAttrs units (filter isOff (attrNames units));
-
-      fields = names: entry: intersectAttrs (listToAttrs (map (name: { inherit name; value = null; }) names)) entry;
-      tree = {
-        units = withoutOff (added [ "systemd" "units" ] unitOf);
-        etc = added [ "environment" "etc" ] fileOf;
-        users = added [ "users" "users" ] (
-          _: fields [ "name" "uid" "group" "home" "createHome" "shell" "isSystemUser" "isNormalUser" "extraGroups" ]
-        );
-        groups = added [ "users" "groups" ] (_: fields [ "name" "gid" "members" ]);
-      };
+      inherit (base nixos modules settings) config image pkgs;
+      inherit (config.system) build;
+      inherit (config.system.boot.loader) kernelFile initrdFile;
     in
-    if changed != [ ] then
-      throw "${what} sets ${concatStringsSep ", " changed}, of which the whole machine has one; its place is in a base, not in a service"
-    else if changedFiles != [ ] then
-      throw "${what} changes ${concatStringsSep ", " changedFiles}, which the machine has without it; its place is in a base, not in a service"
-    else
-      derivation {
-        inherit name system;
-        builder = "/bin/sh";
-        args = [
-          "-c"
-          "printf %s \"$text\" > $out"
-        ];
-        text = toJSON tree;
-        preferLocalBuild = true;
-        allowSubstitutes = false;
-      };
+    pkgs.runCommand name { } ''
+      mkdir $out
+      ${if disk == null then "" else "ln -s ${image}/${image.passthru.filePath} $out/${disk}"}
+      ln -s ${build.kernel}/${kernelFile} $out/kernel
+      ln -s ${if disk == null then build.netbootRamdisk else build.initialRamdisk}/${initrdFile} $out/initrd
+      cp ${pkgs.writeText "cmdline" "init=${build.toplevel}/init ${toString config.boot.kernelParams}"} $out/cmdline
+    '';
 }

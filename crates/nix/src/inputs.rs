@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
-use icefield_spec::StorePath;
+use icefield_spec::{NixModule, StorePath};
 use rnix::SyntaxKind::{
     self, TOKEN_IDENT, TOKEN_INTERPOL_END, TOKEN_INTERPOL_START, TOKEN_PATH_ABS, TOKEN_PATH_HOME, TOKEN_PATH_REL,
     TOKEN_PATH_SEARCH,
@@ -49,6 +49,13 @@ impl Inputs {
         self.expression(text, Path::new("/"), "the expression", search_path);
     }
 
+    /// Adds everything that a module from a file can reach. Its path is relative to `directory`.
+    pub(crate) fn module(&mut self, module: &NixModule, directory: &Path, search_path: Option<&str>) {
+        if let Some(path) = &module.path {
+            self.expression(&module.text, directory.join(path).parent().unwrap_or(directory), path, search_path);
+        }
+    }
+
     fn expression(&mut self, text: &str, folder: &Path, place: &str, search_path: Option<&str>) {
         let (paths, impure) = literals(text);
         if let Some(function) = impure {
@@ -77,6 +84,9 @@ impl Inputs {
             return;
         }
         match fs::symlink_metadata(path) {
+            Ok(metadata) if metadata.is_dir() && !is_small(path) => {
+                self.mark_uncacheable(format!("{shown} is a checkout of nixpkgs"))
+            }
             Ok(metadata) if metadata.is_dir() => self.folder(path, search_path),
             Ok(metadata) if metadata.is_symlink() => {
                 let target = fs::read_link(path).unwrap_or_default();
@@ -137,7 +147,7 @@ impl Inputs {
         Some(bytes)
     }
 
-    fn is_full(&mut self) -> bool {
+    pub(crate) fn is_full(&mut self) -> bool {
         let full = self.hashes.len() > MAX_FILES || self.bytes > MAX_BYTES;
         if full {
             self.mark_uncacheable("there are too many files to check".into());

@@ -3,10 +3,11 @@
 //! All work is done by the real `nix`, which [`Nix`] represents. [`targets`] lists what has to be built for a spec: one [`Target`]
 //! for each base and each revision of a service. [`Builder`] builds several targets at once. Targets that were already built from
 //! the same input are not even evaluated again ([`BuildCache`]). The result for a service is a folder of the store that is the same on
-//! every node: its programs in `bin`, and a systemd unit without ports, addresses or names of nodes.
+//! every node: it has no ports, addresses or names of nodes.
 //!
 //! An agent only uses [`Nix::realise`], which neither evaluates nor builds.
 
+mod boot;
 mod build;
 mod build_cache;
 mod call;
@@ -19,20 +20,26 @@ mod expression;
 mod fetchers;
 mod handover;
 mod inputs;
+mod lock_file;
 mod nix;
 mod reference;
 mod scope;
 mod settings;
+mod source;
 mod store;
 mod target;
 mod version;
+mod warnings;
 
+pub use boot::boot_settings;
 pub use build::{Build, Builder, Event};
 pub use build_cache::{BuildCache, Built};
 pub use closure::{Closure, ClosurePath};
-pub use configuration::Configuration;
+pub use configuration::{Configuration, Deployment};
 pub use error::NixError;
+pub use lock_file::LockFile;
 pub use nix::{Nix, NixConfig};
 pub use scope::Scope;
+pub use source::{Copies, neighbours};
 pub use store::Sources;
 pub use target::{ImageOrder, Kind, Target, Targets, fill_in, image_target, is_needed, targets};

@@ -3,7 +3,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use icefield_spec::StorePath;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -90,7 +89,6 @@ fn url_parameter<'a>(parameters: &'a str, name: &str) -> Option<&'a str> {
 #[derive(Debug, Clone)]
 pub struct Nix {
     config: NixConfig,
-    version: Version,
     version_text: String,
 }
 
@@ -108,7 +106,7 @@ impl Nix {
         let output = Call::new(command, "asking for its version").timeout(VERSION_TIMEOUT).run()?;
         let version_text = output.trim().to_owned();
         match Version::parse(&version_text) {
-            Some(version) if version >= Version::OLDEST => Ok(Self { config, version, version_text }),
+            Some(version) if version >= Version::OLDEST => Ok(Self { config, version_text }),
             _ => {
                 Err(NixError::TooOld { program: config.program.to_string_lossy().into_owned(), version: version_text })
             }
@@ -123,11 +121,6 @@ impl Nix {
     /// Returns the configured program and store.
     pub const fn config(&self) -> &NixConfig {
         &self.config
-    }
-
-    /// Returns the argument for `nix build` that stands for the outputs of a derivation.
-    pub(crate) fn outputs_of(&self, derivation: &StorePath) -> String {
-        format!("{derivation}{}", if self.version >= Version::NAMES_OUTPUTS { "^*" } else { "" })
     }
 
     /// Returns the limits for a call that evaluates or fetches, and may read `sources`; none if there is no such list.
@@ -193,6 +186,6 @@ mod tests {
         let error = Nix::find(config).unwrap_err().to_string();
         assert!(error.contains("\"/nowhere/nix\"") && error.contains("install Nix"), "{error}");
         let config = NixConfig { program: "true".into(), store: None };
-        assert!(Nix::find(config).unwrap_err().to_string().contains("2.8 or newer"));
+        assert!(Nix::find(config).unwrap_err().to_string().contains("2.18 or newer"));
     }
 }

@@ -1,5 +1,6 @@
 use std::path::PathBuf;
 
+use crate::LockFile;
 use crate::confinement::with_repositories;
 use crate::reference::Reference;
 
@@ -8,8 +9,13 @@ use crate::reference::Reference;
 pub struct Scope {
     /// The absolute path of the declaration's folder.
     pub folder: PathBuf,
-    /// The default nixpkgs: a path or a flake reference.
-    pub nixpkgs: String,
+    /// The nixpkgs for all that names none: a path or a flake reference. Without one, that is the input `nixpkgs` of the flake in
+    /// the directory, or else [`Self::DEFAULT_NIXPKGS`].
+    pub nixpkgs: Option<String>,
+    /// The revisions of remote flakes. Others are resolved, and returned in [`crate::Targets::lock`].
+    pub lock: LockFile,
+    /// The program `icefield` for bases and images.
+    pub program: PathBuf,
     /// Nix's search path (`NIX_PATH`), if there is one.
     pub search_path: Option<String>,
     /// True to build bases as well as services.
@@ -23,10 +29,17 @@ pub struct Scope {
 }
 
 impl Scope {
+    /// The release of NixOS that is used if nothing names another.
+    pub const DEFAULT_NIXPKGS: &str = "github:NixOS/nixpkgs/nixos-26.05";
+
+    pub(crate) fn nixpkgs(&self) -> &str {
+        self.nixpkgs.as_deref().unwrap_or(Self::DEFAULT_NIXPKGS)
+    }
+
     /// Returns the paths of this machine that expressions may read: the declaration's folder, and the nixpkgs that the
     /// user has named.
     pub(crate) fn readable(&self) -> Vec<PathBuf> {
-        let nixpkgs = match Reference::parse(&self.nixpkgs, &self.folder) {
+        let nixpkgs = match Reference::parse(self.nixpkgs(), &self.folder) {
             Reference::Local { path, .. } => Some(path),
             Reference::Nixpkgs { .. } | Reference::Remote { .. } => None,
         };
@@ -40,10 +53,13 @@ impl Scope {
         } else if has_flakes {
             return Some(with_repositories(&self.readable()));
         }
-        let entries = self.search_path.iter().flat_map(|all| all.split(':'));
-        let searched = entries.map(|entry| entry.split_once('=').map_or(entry, |(_, path)| path));
-        // What is left of a URL begins with two slashes.
-        let searched = searched.filter(|path| !path.is_empty() && !path.starts_with("//")).map(PathBuf::from);
-        Some(self.readable().into_iter().chain(searched).collect())
+        Some(self.readable().into_iter().chain(searched(self.search_path.as_deref().unwrap_or_default())).collect())
     }
+}
+
+/// Returns the directories in a value of `NIX_PATH`.
+pub(crate) fn searched(search_path: &str) -> impl Iterator<Item = PathBuf> {
+    let paths = search_path.split(':').map(|entry| entry.split_once('=').map_or(entry, |(_, path)| path));
+    // What is left of a URL begins with two slashes.
+    paths.filter(|path| !path.is_empty() && !path.starts_with("//")).map(PathBuf::from)
 }

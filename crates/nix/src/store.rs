@@ -25,6 +25,7 @@ impl Sources {
         let mut options = Vec::new();
         let mut option = |name: &str, value: &str| options.extend(["--option", name, value].map(str::to_owned));
         if !self.substituters.is_empty() {
+            option("substitute", "true");
             option("extra-substituters", &self.substituters.join(" "));
         }
         if !self.trusted_keys.is_empty() {
@@ -35,6 +36,24 @@ impl Sources {
             option("narinfo-cache-positive-ttl", "0");
         }
         options
+    }
+}
+
+/// The output of `nix flake metadata --json`.
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct FlakeMetadata {
+    /// The reference with its current revision.
+    pub(crate) url: String,
+    /// The revision and the hash of its source.
+    locked: serde_json::Value,
+    /// The lock file of its inputs.
+    locks: serde_json::Value,
+}
+
+impl FlakeMetadata {
+    pub(crate) fn has_nixpkgs(&self) -> bool {
+        !self.locks["nodes"]["root"]["inputs"]["nixpkgs"].is_null()
     }
 }
 
@@ -86,7 +105,7 @@ impl Nix {
         if paths.is_empty() {
             return Ok(Closure::default());
         }
-        let arguments = ["path-info", "--json"].into_iter().chain(paths.iter().map(StorePath::as_str));
+        let arguments = ["path-info", "--json", "--offline"].into_iter().chain(paths.iter().map(StorePath::as_str));
         self.path_info(arguments, "asking which paths the store has")
     }
 
@@ -105,17 +124,21 @@ impl Nix {
             .ok_or_else(|| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
     }
 
-    /// Returns the reference of a flake with its current revision, without evaluating the flake. With `sources`, Nix is confined to them.
-    pub(crate) fn lock_flake(&self, url: &str, sources: Option<&[PathBuf]>) -> Result<String, NixError> {
+    /// Returns the metadata of a flake, without evaluating it. With `sources`, Nix is confined to them.
+    pub(crate) fn flake_metadata(&self, url: &str, sources: Option<&[PathBuf]>) -> Result<FlakeMetadata, NixError> {
         let what = format!("looking for the flake {url}");
-        let mut command = self.command(["flake", "metadata", "--json", "--no-write-lock-file", url]);
+        let mut command = self.command(["flake", "metadata", "--json", "--no-write-lock-file", "--refresh", url]);
         command.current_dir("/");
         let answer = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
-        let parsed: Option<serde_json::Value> = serde_json::from_str(&answer).ok();
-        let locked = parsed.as_ref().and_then(|answer| answer["url"].as_str());
-        locked
-            .map(str::to_owned)
-            .ok_or_else(|| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
+        serde_json::from_str(&answer)
+            .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
+    }
+
+    /// Copies a file into the store, and returns its path there.
+    pub(crate) fn add_file(&self, file: &Path, name: &str) -> Result<String, NixError> {
+        let mut command = self.command(["store", "add-file", "--name", name]);
+        command.arg(file.canonicalize().map_err(NixError::file("read", file))?);
+        Ok(Call::new(command, format!("adding {} to the store", file.display())).run()?.trim().to_owned())
     }
 
     /// Signs `paths` and everything they need with the secret key in a file. `nix key generate-secret` creates a key.

@@ -1,15 +1,15 @@
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 
-use icefield_spec::{Base, Image, Machine, Name, NixSource, Revision, Run, ServiceName, Spec, Unit};
+use icefield_spec::{Base, Image, Machine, Name, NixModule, NixSource, Revision, Run, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
 use crate::evaluation::Evaluation;
 use crate::expression::{FLAKE, Files, Writer};
 use crate::inputs::{Inputs, relative_path};
-use crate::reference::Reference;
 use crate::scope::Scope;
-use crate::{Built, Nix, NixError};
+use crate::source::{Copies, neighbours};
+use crate::{Built, LockFile, Nix, NixError};
 
 /// The kinds of targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,8 +53,8 @@ pub struct Target {
     /// The path of the link that protects the result from garbage collection, relative to the folder of all links.
     pub(crate) root: String,
     pub(crate) files: Files,
-    /// The program that is copied beside the files, as `icefield`.
-    pub(crate) program: Option<PathBuf>,
+    /// The files that its modules refer to.
+    pub(crate) copies: Copies,
     /// The access rights of its expressions.
     pub(crate) evaluation: Evaluation,
 }
@@ -77,13 +77,15 @@ pub struct Targets {
     pub targets: Vec<Target>,
     /// The input files and folders. After a change of one of them, the targets must be determined again.
     pub watched: BTreeSet<PathBuf>,
+    /// The revisions of the remote flakes that they use.
+    pub lock: LockFile,
 }
 
 /// True if anything of `spec` must be built, so that Nix is needed.
 pub fn is_needed(spec: &Spec, bases: bool) -> bool {
     let systems = systems(machines(spec));
     let lacks = |unit: &Unit| missing(unit, &systems).next().is_some();
-    bases && spec.bases.values().any(|base| base.root.is_none())
+    bases && machines(spec).filter_map(|machine| spec.bases.get(machine.base.as_ref()?)).any(Base::needs_build)
         || spec.services.values().any(|service| lacks(&service.unit))
         || spec.jobs.values().any(|job| lacks(&job.unit))
 }
@@ -95,10 +97,8 @@ pub fn is_needed(spec: &Spec, bases: bool) -> bool {
 /// Fails if a remote flake cannot be found, or if something cannot be written as a Nix expression.
 pub fn targets(spec: &Spec, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
     collect(scope, nix, |collector| {
-        for (name, base) in spec.bases.iter().filter(|(_, base)| scope.bases && base.root.is_none()) {
-            for system in systems(machines(spec).filter(|machine| machine.base.as_ref() == Some(name))) {
-                collector.base(&spec.cluster, name, base, &system)?;
-            }
+        for (name, base) in spec.bases.iter().filter(|(_, base)| scope.bases && base.needs_build()) {
+            collector.base(spec, name, base)?;
         }
         let systems = systems(machines(spec));
         for (name, service) in &spec.services {
@@ -120,28 +120,24 @@ pub struct ImageOrder<'a> {
     pub base: (&'a Name, &'a Base),
     /// The Nix system type of the pool.
     pub system: &'a str,
-    /// The attribute of `system.build.images`.
-    pub variant: &'a str,
+    /// One of [`Base::IMAGE_FORMATS`].
+    pub format: &'a str,
     /// The name of the disk's file in the result; `None` for machines that boot by network.
     pub disk: Option<&'a str>,
-    /// The program `icefield` for the machines, and the hash of its content.
-    pub program: (&'a Path, &'a str),
 }
 
 /// Returns the one target of a pool's image, however many machines the pool has.
 ///
 /// # Errors
 /// As [`targets`].
-pub fn image_target(cluster: &Name, order: &ImageOrder<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
+pub fn image_target(spec: &Spec, order: &ImageOrder<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
     collect(scope, nix, |collector| {
         let what = title(Kind::Image, order.name.as_str(), order.system);
-        let (program, hash) = order.program;
-        let mut files = collector.writer.image(cluster, &what, order)?;
-        // The files are part of the target's key, and so is the program this way.
-        files.insert("icefield.hash".into(), hash.into());
-        let inputs = collector.base_inputs(&what, order.base.1)?;
-        collector.add(Kind::Image, order.name, order.system, files, inputs);
-        collector.all.targets.iter_mut().for_each(|target| target.program = Some(program.to_owned()));
+        let files = collector.writer.image(spec, &what, order)?;
+        let (name, base) = order.base;
+        let mut inputs = Inputs::default();
+        let copies = collector.modules(&what, &base.modules, &format!("bases/{name}"), &mut inputs)?;
+        collector.add(Kind::Image, order.name, order.system, (files, copies), inputs);
         Ok(())
     })
 }
@@ -151,15 +147,16 @@ fn collect(
     nix: &Nix,
     add: impl FnOnce(&mut Collector<'_, '_>) -> Result<(), NixError>,
 ) -> Result<Targets, NixError> {
-    let mut locked = BTreeMap::new();
     let mut all = Targets::default();
     let project = Revision::of(&(scope.folder.to_string_lossy(), &nix.config().store)).short();
-    add(&mut Collector {
-        writer: Writer { scope, nix, locked: &mut locked, flakes: Vec::new() },
+    let mut collector = Collector {
+        writer: Writer::new(scope, nix),
         nix_version: nix.version_text(),
         project: &project,
         all: &mut all,
-    })?;
+    };
+    add(&mut collector)?;
+    all.lock = collector.writer.locked;
     Ok(all)
 }
 
@@ -168,12 +165,8 @@ pub fn fill_in(spec: &mut Spec, built: &[Built]) {
     for result in built {
         let unit = match result.kind {
             Kind::Base => {
-                // A base has a single system. If its nodes have several system types, each type would need its own.
-                let mut same = built.iter().filter(|other| other.kind == Kind::Base && other.name == result.name);
-                if let (Some(base), Some(only), None) =
-                    (spec.bases.get_mut(result.name.as_str()), same.next(), same.next())
-                {
-                    base.system = Some(only.path.clone());
+                if let Some(base) = spec.bases.get_mut(result.name.as_str()) {
+                    base.system = Some(result.path.clone());
                 }
                 None
             }
@@ -195,23 +188,40 @@ struct Collector<'a, 'w> {
 }
 
 impl Collector<'_, '_> {
-    fn base(&mut self, cluster: &Name, name: &Name, base: &Base, system: &str) -> Result<(), NixError> {
-        let what = title(Kind::Base, name.as_str(), system);
-        let files = self.writer.base(cluster, name, &what, system, base)?;
-        let inputs = self.base_inputs(&what, base)?;
-        self.add(Kind::Base, &name.into(), system, files, inputs);
-        Ok(())
+    /// Adds what `modules` refer to to the inputs, and returns the files that belong beside them in `destination`.
+    fn modules(
+        &self,
+        what: &str,
+        modules: &[NixModule],
+        destination: &str,
+        inputs: &mut Inputs,
+    ) -> Result<Copies, NixError> {
+        let scope = self.writer.scope;
+        for module in modules {
+            match module.path {
+                Some(_) => inputs.module(module, &scope.folder, scope.search_path.as_deref()),
+                None => self.text(what, &module.text, inputs)?,
+            }
+        }
+        neighbours(&scope.folder, modules, destination)
     }
 
-    fn base_inputs(&self, what: &str, base: &Base) -> Result<Inputs, NixError> {
+    fn base(&mut self, spec: &Spec, name: &Name, base: &Base) -> Result<(), NixError> {
+        let systems = Vec::from_iter(systems(machines(spec).filter(|machine| machine.base.as_ref() == Some(name))));
+        let system = match &*systems {
+            [] => return Ok(()),
+            [system] => system,
+            _ => {
+                let reason = format!("its nodes are {}; declare a base for each", systems.join(" and "));
+                return Err(NixError::Declared { what: format!("base {name}"), reason });
+            }
+        };
+        let what = title(Kind::Base, name.as_str(), system);
+        let files = self.writer.base(spec, &what, system, (name, base))?;
         let mut inputs = Inputs::default();
-        // A configuration in a flake brings its own nixpkgs.
-        let source = base.configuration().map(|(flake, _)| flake).or(base.nixpkgs.as_deref());
-        self.nixpkgs(source, &mut inputs);
-        for module in &base.modules {
-            self.text(what, &module.text, &mut inputs)?;
-        }
-        Ok(inputs)
+        let copies = self.modules(&what, &base.modules, &format!("bases/{name}"), &mut inputs)?;
+        self.add(Kind::Base, &name.into(), system, (files, copies), inputs);
+        Ok(())
     }
 
     fn unit(
@@ -230,32 +240,20 @@ impl Collector<'_, '_> {
                     self.source(&what, package, &mut inputs)?;
                     self.writer.program(name.name(), &what, system, package, command)?
                 }
-                Run::Nixos { modules, nixpkgs, .. } => {
-                    self.nixpkgs(nixpkgs.as_deref(), &mut inputs);
-                    for module in modules {
-                        self.text(&what, &module.text, &mut inputs)?;
-                    }
-                    self.writer.service(name.name(), &what, system, modules, nixpkgs.as_deref())?
-                }
+                Run::Nixos(container) => self.writer.container(&what, system, container)?,
                 Run::Container(container) => {
                     let Image::Nix { nix } = &container.image else { continue };
                     self.source(&what, nix, &mut inputs)?;
                     let command = [container.entrypoint.as_deref().unwrap_or_default(), &container.command].concat();
                     self.writer.program(name.name(), &what, system, nix, &command)?
                 }
-                Run::Microvm(machine) => {
-                    let source = machine.configuration().map(|(flake, _)| flake).or(machine.nixpkgs.as_deref());
-                    self.nixpkgs(source, &mut inputs);
-                    for module in &machine.modules {
-                        self.text(&what, &module.text, &mut inputs)?;
-                    }
-                    self.writer.guest(&what, system, machine)?
-                }
+                Run::Microvm(machine) => self.writer.guest(&what, system, machine)?,
                 Run::Exec { .. } | Run::Package { .. } | Run::Gateway {} | Run::Mesh {} => {
                     continue;
                 }
             };
-            self.add(kind, name, system, files, inputs);
+            let copies = self.modules(&what, unit.run.modules(), Writer::MODULES, &mut inputs)?;
+            self.add(kind, name, system, (files, copies), inputs);
         }
         Ok(())
     }
@@ -271,15 +269,8 @@ impl Collector<'_, '_> {
                 Ok(())
             }
             NixSource::Text(text) => self.text(what, &text.text, inputs),
-            NixSource::Reference(reference) => {
-                match Reference::parse(reference, &self.writer.scope.folder) {
-                    Reference::Nixpkgs { .. } => self.nixpkgs(None, inputs),
-                    Reference::Local { path, .. } => inputs.path(&path, search_path),
-                    // The expression already contains its revision.
-                    Reference::Remote { .. } => {}
-                }
-                Ok(())
-            }
+            // The writer notes these.
+            NixSource::Reference(_) => Ok(()),
         }
     }
 
@@ -295,17 +286,20 @@ impl Collector<'_, '_> {
         Ok(())
     }
 
-    /// Adds nixpkgs, or its replacement, to the inputs if it is on this machine.
-    fn nixpkgs(&self, own: Option<&str>, inputs: &mut Inputs) {
-        let scope = self.writer.scope;
-        if let Reference::Local { path, .. } = Reference::parse(own.unwrap_or(&scope.nixpkgs), &scope.folder) {
-            inputs.path(&path, scope.search_path.as_deref());
+    fn add(
+        &mut self,
+        kind: Kind,
+        name: &ServiceName,
+        system: &str,
+        (files, copies): (Files, Copies),
+        mut inputs: Inputs,
+    ) {
+        for source in std::mem::take(&mut self.writer.sources) {
+            inputs.path(&source, self.writer.scope.search_path.as_deref());
         }
-    }
-
-    fn add(&mut self, kind: Kind, name: &ServiceName, system: &str, files: Files, inputs: Inputs) {
+        let copied: Vec<_> = copies.keys().map(|path| path.to_string_lossy()).collect();
         let store = self.writer.nix.config().store_folder();
-        let key = Revision::of(&(self.nix_version, store, system, &files, &inputs.hashes));
+        let key = Revision::of(&(self.nix_version, store, system, &files, copied, &inputs.hashes));
         let evaluation = Evaluation::new(self.writer.scope, files.contains_key(FLAKE));
         self.all.watched.extend(inputs.watched);
         self.all.targets.push(Target {
@@ -316,7 +310,7 @@ impl Collector<'_, '_> {
             uncacheable: inputs.uncacheable,
             root: format!("{}/{}-{}-{system}", self.project, kind.name(), name.file_name()),
             files,
-            program: None,
+            copies,
             evaluation,
         });
     }

@@ -8,10 +8,8 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    /// The first version that this crate can work with.
-    pub(crate) const OLDEST: Self = Self { major: 2, minor: 8 };
-    /// The first version that takes `^` between a derivation and its outputs.
-    pub(crate) const NAMES_OUTPUTS: Self = Self { major: 2, minor: 13 };
+    /// The oldest version that nixpkgs supports.
+    pub(crate) const OLDEST: Self = Self { major: 2, minor: 18 };
 
     /// Parses `nix (Nix) 2.26.3`, `nix (Lix, like Nix) 2.91.1`, `nix (Determinate Nix 3.0.0) 2.28.1`.
     pub(crate) fn parse(text: &str) -> Option<Self> {

@@ -44,10 +44,10 @@ pub struct Demand {
     pub had_reservation: bool,
 }
 
-/// Returns the driver that the node's agent must have for `unit`. Only NixOS modules, containers and virtual machines
+/// Returns the driver that the node's agent must have for `unit`. Only containers and virtual machines
 /// need one; all other units can be placed on every node.
 pub fn driver_of(unit: &Unit) -> Option<&'static str> {
-    (unit.run.is_node_wide() || unit.run.is_sandboxed()).then(|| unit.run.driver())
+    unit.run.is_sandboxed().then(|| unit.run.driver())
 }
 
 impl Demand {
@@ -61,7 +61,7 @@ impl Demand {
             resources: unit.resources.clone(),
             ports: unit.ports.clone(),
             rules: service.rules.clone(),
-            one_per_node: unit.run.is_node_wide() || service.daemon,
+            one_per_node: service.daemon,
             driver: driver_of(unit).map(str::to_owned),
             privileges: unit.privileges(),
             priority: service.priority,

@@ -92,7 +92,7 @@ pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> S
     };
     let volumes = policy.vm_disk.map(|size| format!("\"data\": \"{size}\"")).unwrap_or_default();
     format!(
-        "service({},\n    run = microvm([nix_text(\"pushed\", \"{{ }}\")], nixpkgs = {}, publish = {{{}}}),\n    \
+        "service({},\n    run = microvm(nixpkgs = {}, publish = {{{}}}),\n    \
          ports = {{{}}}, cpu = \"{}\", memory = \"{}\", volumes = {{{volumes}}},\n)\n",
         quote(name.as_str()),
         quote(&format!(".#\"{configuration}\"")),

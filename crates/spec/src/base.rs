@@ -25,15 +25,22 @@ pub struct Base {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nixpkgs: Option<String>,
     /// A NixOS configuration in a flake to start from, written as for `nixos-rebuild --flake`: `".#web"` is
-    /// `nixosConfigurations.web` of the flake beside the declaration. The flake brings its own nixpkgs.
+    /// `nixosConfigurations.web` of the flake beside the declaration. The flake brings its own nixpkgs. A node of a
+    /// Colmena hive is `".#colmena.web"`, or `"./hive.nix#web"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flake: Option<String>,
     /// The root file system of another Linux that images are made of, instead of NixOS: a tar archive or a folder, relative
     /// to the folder of the declaration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
-    /// The store path of the NixOS system that `icefield build` built from this base, and that the nodes switch to. If
-    /// it is absent, the nodes keep their current system.
+    /// The format of the image that the nodes boot from; one of [`Base::IMAGE_FORMATS`]. It gives the system its file systems and
+    /// its boot loader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// True if something else deploys the nodes' system, so that Icefield neither builds nor activates it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unmanaged: bool,
+    /// The store path of the NixOS system that was built from this base, and that the nodes switch to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
     /// The strategy for moving nodes from one system to the next. [`Base::update`] has the default.
@@ -56,6 +63,15 @@ pub(crate) fn configuration(reference: &str) -> Option<(&str, &str)> {
 }
 
 impl Base {
+    /// The formats of images.
+    pub const IMAGE_FORMATS: [&str; 8] =
+        ["qcow2", "raw", "amazon", "azure", "google", "openstack", "vmware", "netboot"];
+
+    /// Returns true if its nodes are to run a NixOS system that has not been built yet.
+    pub const fn needs_build(&self) -> bool {
+        self.root.is_none() && !self.unmanaged && self.system.is_none()
+    }
+
     /// Returns the flake to start from and the name of the configuration in it, which may contain dots.
     pub fn configuration(&self) -> Option<(&str, &str)> {
         self.flake.as_deref().and_then(configuration)
@@ -86,6 +102,9 @@ pub struct NixModule {
     pub name: String,
     /// The module's source, written in Nix.
     pub text: String,
+    /// The path of its file, relative to the declaration's directory. With one, the module may refer to other files there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 #[cfg(test)]

@@ -43,6 +43,11 @@ pub struct Microvm {
 }
 
 impl Microvm {
+    /// Returns true if Nix builds the guest, from modules or from a flake's configuration.
+    pub fn is_nixos(&self) -> bool {
+        !self.modules.is_empty() || self.configuration().is_some()
+    }
+
     /// The text that a guest writes to its console when it is ready, unless it declares another one.
     pub const READY: &str = "icefield: ready";
 

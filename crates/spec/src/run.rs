@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Closures, Container, ContainerMount, Image, ImageFiles, Microvm, Name, NixModule, NixSource, Package, StorePath,
-    VmSettings, Vmm,
+    Closures, Container, ContainerMount, Image, ImageFiles, Microvm, Name, NixSource, NixosContainer, Package,
+    StorePath, VmSettings, Vmm,
 };
 
 /// The program that a replica runs.
@@ -36,17 +36,8 @@ pub enum Run {
         #[serde(default, skip_serializing_if = "Closures::is_empty")]
         closures: Closures,
     },
-    /// NixOS modules that become part of the node's system. A node can run at most one replica.
-    Nixos {
-        /// The NixOS modules.
-        modules: Vec<NixModule>,
-        /// The nixpkgs to use instead of the one that `icefield build` uses by default: a path or a flake reference.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        nixpkgs: Option<String>,
-        /// The store paths that `icefield build` fills in.
-        #[serde(default, skip_serializing_if = "Closures::is_empty")]
-        closures: Closures,
-    },
+    /// A container with a NixOS system.
+    Nixos(Box<NixosContainer>),
     /// A container.
     Container(Box<Container>),
     /// A virtual machine with a system of its own.
@@ -64,7 +55,7 @@ impl Run {
             Self::Exec { .. } => "exec",
             Self::Package { .. } => "package",
             Self::Nix { .. } => "nix",
-            Self::Nixos { .. } => "nixos",
+            Self::Nixos(_) => "nixos",
             Self::Container(_) => "container",
             Self::Microvm(_) => "microvm",
             Self::Gateway {} => "gateway",
@@ -88,7 +79,7 @@ impl Run {
         Some(match driver {
             "gateway" | "mesh" => "a newer version",
             "nix" => "Nix",
-            "nixos" => "Nix, and the option --systemd system",
+            "nixos" => "root, Nix and Podman",
             "container" => "Podman (Debian: apt install podman slirp4netns)",
             "microvm-qemu" => "QEMU and mke2fs (Debian: apt install qemu-system-x86 e2fsprogs)",
             "microvm-firecracker" => "Firecracker, /dev/kvm, mke2fs, slirp4netns, ip and unshare",
@@ -116,6 +107,7 @@ impl Run {
     pub fn published(&self) -> Option<&BTreeMap<Name, u16>> {
         match self {
             Self::Container(container) if !container.host_network => Some(&container.publish),
+            Self::Nixos(system) => Some(&system.publish),
             Self::Microvm(machine) => Some(&machine.publish),
             _ => None,
         }
@@ -123,7 +115,16 @@ impl Run {
 
     /// True if the program has a file system of its own: it runs in a container or a virtual machine.
     pub const fn is_sandboxed(&self) -> bool {
-        matches!(self, Self::Container(_) | Self::Microvm(_))
+        matches!(self, Self::Nixos(_) | Self::Container(_) | Self::Microvm(_))
+    }
+
+    /// Returns the NixOS modules that this is built from.
+    pub fn modules(&self) -> &[crate::NixModule] {
+        match self {
+            Self::Nixos(system) => &system.modules,
+            Self::Microvm(machine) => &machine.modules,
+            _ => &[],
+        }
     }
 
     /// Returns the command, or an empty slice if this kind has none.
@@ -131,16 +132,17 @@ impl Run {
         match self {
             Self::Exec { command } | Self::Package { command, .. } | Self::Nix { command, .. } => command,
             Self::Container(container) => &container.command,
-            Self::Nixos { .. } | Self::Microvm(_) | Self::Gateway {} | Self::Mesh {} => &[],
+            Self::Nixos(_) | Self::Microvm(_) | Self::Gateway {} | Self::Mesh {} => &[],
         }
     }
 
     /// Returns the store paths of the build, or `None` if Nix does not build this.
     pub fn closures(&self) -> Option<&Closures> {
         match self {
-            Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
+            Self::Nix { closures, .. } => Some(closures),
+            Self::Nixos(system) => Some(&system.closures),
             Self::Container(container) if matches!(container.image, Image::Nix { .. }) => Some(&container.closures),
-            Self::Microvm(machine) if !machine.modules.is_empty() => Some(&machine.closures),
+            Self::Microvm(machine) if machine.is_nixos() => Some(&machine.closures),
             _ => None,
         }
     }
@@ -149,7 +151,8 @@ impl Run {
     pub fn closures_mut(&mut self) -> Option<&mut Closures> {
         self.closures()?;
         match self {
-            Self::Nix { closures, .. } | Self::Nixos { closures, .. } => Some(closures),
+            Self::Nix { closures, .. } => Some(closures),
+            Self::Nixos(system) => Some(&mut system.closures),
             Self::Container(container) => Some(&mut container.closures),
             Self::Microvm(machine) => Some(&mut machine.closures),
             Self::Exec { .. } | Self::Package { .. } | Self::Gateway {} | Self::Mesh {} => None,
@@ -168,7 +171,7 @@ impl Run {
                 packages.collect()
             }
             Self::Microvm(machine) => [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten().collect(),
-            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} | Self::Mesh {} => Vec::new(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos(_) | Self::Gateway {} | Self::Mesh {} => Vec::new(),
         }
     }
 
@@ -186,7 +189,7 @@ impl Run {
             Self::Microvm(machine) => {
                 [&mut machine.kernel, &mut machine.initrd, &mut machine.root].into_iter().flatten().collect()
             }
-            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos { .. } | Self::Gateway {} | Self::Mesh {} => Vec::new(),
+            Self::Exec { .. } | Self::Nix { .. } | Self::Nixos(_) | Self::Gateway {} | Self::Mesh {} => Vec::new(),
         }
     }
 
@@ -222,10 +225,5 @@ impl Run {
             Self::Container(container) => Some(&container.stored.as_ref()?.systems),
             _ => None,
         }
-    }
-
-    /// True if two replicas cannot share a node, because each would be the same part of the node's system.
-    pub const fn is_node_wide(&self) -> bool {
-        matches!(self, Self::Nixos { .. })
     }
 }

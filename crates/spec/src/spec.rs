@@ -61,6 +61,17 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// Returns true if the replicas of a service cannot leave a node that reboots: they have volumes there, or it is the only one.
+    pub fn is_interrupted_by_reboots(&self, name: &ServiceName) -> bool {
+        self.services.get(name).is_some_and(|service| service.unit.is_tied() || self.node_count() == 1)
+    }
+
+    /// Returns the units of all services and jobs, with their names.
+    pub fn units(&self) -> impl Iterator<Item = (&ServiceName, &crate::Unit)> {
+        let services = self.services.iter().map(|(name, service)| (name, &service.unit));
+        services.chain(self.jobs.iter().map(|(name, job)| (name, &job.unit)))
+    }
+
     /// The shortest lease that can be declared.
     pub const MIN_LEASE: Millis = Millis::new(2_000);
     /// The longest lease that can be declared.

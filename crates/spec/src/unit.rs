@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, Millis, Name, Port, Privilege, ProcessSettings,
-    Protocols, RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser, Volume,
+    Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, Millis, Name, NixosContainer, Port, Privilege,
+    ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser, Volume,
 };
 
 /// The definition of a service's replicas, regardless of the node that they run on.
@@ -85,8 +85,7 @@ pub struct Unit {
     /// cannot use it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once: bool,
-    /// The signal that asks a replica to end. By default, all of its processes get SIGTERM, or what the units of a NixOS module
-    /// say.
+    /// The signal that asks a replica to end. By default, all of its processes get SIGTERM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Stop>,
     /// The longest time that all processes of a replica may take to end after that signal. Then they are killed.
@@ -142,14 +141,19 @@ impl Unit {
         self.singleton || self.volumes.values().any(|volume| volume.source.is_exclusive())
     }
 
-    /// True if a replica has no volumes, is no singleton, and is not a part of its node's system.
+    /// True if a replica has no volumes and is no singleton.
     pub fn is_stateless(&self) -> bool {
-        self.volumes.is_empty() && !self.singleton && !self.run.is_node_wide()
+        self.volumes.is_empty() && !self.singleton
     }
 
     /// True if a folder on a node ties each replica to that node.
     pub fn is_tied(&self) -> bool {
         self.local_volumes().next().is_some()
+    }
+
+    /// Returns the check that sets the pace of readiness: the declared one, or else the one that the kind of program implies.
+    pub fn readiness(&self) -> Option<&Health> {
+        self.health.as_ref().or_else(|| matches!(self.run, Run::Nixos(_)).then(NixosContainer::unit_check))
     }
 
     /// Returns the longest time that the checks give a replica to start.
@@ -197,9 +201,7 @@ impl Unit {
         if self.user.as_ref().is_some_and(SystemUser::is_root) {
             return user.collect();
         }
-        // systemd runs the units of NixOS modules as they say, which may be as root.
-        let for_modules = matches!(self.run, Run::Nixos { .. }).then(|| Privilege::User(SystemUser::root()));
-        user.chain(for_modules).chain(self.process.privileges()).collect()
+        user.chain(self.process.privileges()).collect()
     }
 
     /// Returns the revision of a service with this unit.

@@ -55,6 +55,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::NixEvals { nodes, sample } => {
                 print(common, &nix_evals::measure(common, (*nodes).max(3), (*sample).max(1)).await?)
             }
+            Figure::NixpkgsEvals { nixpkgs } => print(common, &crate::nixpkgs_evals::measure(common, nixpkgs)?),
             Figure::Dns { seconds, runs } => print(common, &dns::measure(common, (*seconds).max(1), *runs).await?),
             Figure::ActivationKill { kills, seed } => {
                 let kills = activation::measure(*kills, *seed)?;

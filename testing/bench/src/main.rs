@@ -21,6 +21,7 @@ mod logs;
 mod machine;
 mod machines;
 mod nix_evals;
+mod nixpkgs_evals;
 mod node_kill;
 mod placement;
 mod processes;
@@ -202,6 +203,11 @@ enum Figure {
         /// Number of nodes that are also evaluated one by one, for comparison
         #[arg(long, default_value_t = 20)]
         sample: u32,
+    },
+    /// Evaluation of 1,000 nodes in three pools with the real nixpkgs: goal at most twice the time for 3 nodes
+    NixpkgsEvals {
+        /// A checkout of nixpkgs, or a flake reference
+        nixpkgs: String,
     },
     /// Service names resolved over UDP on one core: goal 50,000 answers per second; and the time from a change of
     /// endpoints until a node's DNS answers with it: goal p99 100 ms

@@ -44,28 +44,6 @@ const POOLS: u32 = 3;
 /// The configuration of Nix, which needs no build users, no sandbox and no network here.
 const CONFIG: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
 
-/// A small replacement for the part of nixpkgs that makes a NixOS system from modules, since nixpkgs is not available
-/// everywhere.
-const EVAL_CONFIG: &str = r#"{ system, modules }:
-let
-  merge = a: b: a // builtins.mapAttrs (n: v: if a ? ${n} && builtins.isAttrs v && builtins.isAttrs a.${n} then merge a.${n} v else v) b;
-  load = module: let value = import module; in if builtins.isFunction value then value { pkgs = { }; lib = { }; } else value;
-  flat = module: let value = load module; in builtins.foldl' merge (removeAttrs value [ "imports" ]) (map flat (value.imports or [ ]));
-  set = builtins.foldl' merge { } (map flat modules);
-in
-{
-  config = set // {
-    system.build.toplevel = derivation {
-      inherit system;
-      name = "nixos-system";
-      builder = "/bin/sh";
-      args = [ "-c" "printf %s \"$text\" > $out" ];
-      text = builtins.toJSON set;
-    };
-  };
-}
-"#;
-
 /// A folder with the declaration, the Nix store and the wrapper that counts evaluations.
 struct Workspace {
     folder: tempfile::TempDir,
@@ -151,7 +129,7 @@ impl Workspace {
         let variables = [("ICEFIELD_NIX", at("nix")), ("ICEFIELD_NIX_STORE", store), ("NIX_CONFIG", CONFIG.to_owned())];
         let variables = variables.map(|(name, value)| (name.to_owned(), value)).to_vec();
         let workspace = Self { folder, variables, binary };
-        workspace.write("nixpkgs/nixos/lib/eval-config.nix", EVAL_CONFIG)?;
+        workspace.write("nixpkgs/nixos/lib/eval-config.nix", icefield_lab::NIXOS)?;
         for number in 0..SERVICES {
             workspace.write(&format!("service-{number}.nix"), &program(number, "first"))?;
         }
@@ -175,6 +153,7 @@ impl Workspace {
         let output = Command::new(&self.binary)
             .args(["build", "--json"])
             .arg(self.folder.path().join("icefield.star"))
+            .env("ICEFIELD_PROGRAM", "/bin/true")
             .env("ICEFIELD_HOME", self.folder.path().join("home"))
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())

@@ -37,5 +37,5 @@ pub use ports::reserve_port;
 pub use script::write_script;
 pub use small_disk::SmallDisk;
 
-/// A stand-in for NixOS that builds images, for `nixpkgs =` of a base.
-pub const NIXOS_WITH_IMAGES: &str = include_str!("nixos_with_images.nix");
+/// A stand-in for the `eval-config.nix` of NixOS, whose systems and images can be built without nixpkgs.
+pub const NIXOS: &str = include_str!("nixos.nix");

@@ -125,7 +125,7 @@ fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
 }
 
 /// Plays the function of nixpkgs that evaluates modules. Its system is a script from the store, and it only parses Icefield's module.
-const EVAL_CONFIG: &str = r#"{ system, modules }:
+const EVAL_CONFIG: &str = r#"{ system, modules, ... }:
 let
   make = name: script: derivation { inherit name system; builder = "/bin/sh"; args = [ "-c" "PATH=/usr/bin:/bin; ${script}" ]; };
   init = make "init" ''
@@ -134,7 +134,7 @@ let
     chmod +x $out/init
   '';
 in
-assert builtins.isFunction (builtins.head modules);
+assert builtins.isFunction (builtins.elemAt modules 1);
 {
   config.system.build.icefieldGuest = make "guest" ''
     mkdir $out; ln -s ${./kernel} $out/kernel; ln -s ${./initrd} $out/initrd

@@ -128,7 +128,7 @@ fn a_flake_may_not_set_the_operators_options() {
         "main:skytest1 main:skytest9",
         "sets boot.loader.grub.enable, fileSystems, which only the operator",
     );
-    assert_has(&said, &["at skytest9 there is: skytest1, skytest2, skytest3, skytest4"]);
+    assert_has(&said, &["there is no configuration skytest9, only: skytest1 skytest2 skytest3 skytest4"]);
     cluster.stop();
 }
 

@@ -25,6 +25,45 @@ fn a_closure_outside_the_store_is_not_evaluated() {
 }
 
 #[test]
+fn a_closure_outside_the_store_is_not_mounted_into_a_container() {
+    require::programs(&["nix", "podman"]);
+    let fleet = Fleet::start_after("", r#"export ICEFIELD_NIX_STORE="$DATA-nix""#);
+    // Nix takes a link to a store path for that path, and the link's directory would be mounted as the store.
+    let environment = &fleet.cluster.environment;
+    environment.write("package/bin/f", "");
+    let store = format!("{}-nix", fleet.cluster.data("n1").display());
+    let path = output(
+        Command::new("nix-store")
+            .args(["--store", &store, "--option", "build-users-group", "", "--add"])
+            .arg(environment.path("package")),
+    );
+    let link = environment.path("s5zyn9lmv8cd1ag8hsh3iqfd6vjxfk2q-f");
+    std::os::unix::fs::symlink(path.trim(), &link).unwrap();
+    let run = json!({"kind": "container", "image": {"nix": "f"}, "command": ["f"], "closures": {"x86_64-linux": link}});
+    let response = fleet.apply_unit(json!({"run": run}));
+    assert_eq!(response.0, 200, "{response:?}");
+    fleet.until_status_has("shop", "is not a build output in the Nix store");
+}
+
+#[test]
+fn a_tenant_cannot_publish_an_input_addressed_path() {
+    let path = "/nix/store/s5zyn9lmv8cd1ag8hsh3iqfd6vjxfk2q-glibc";
+    let contents = json!({"nar_hash": format!("sha256:{}", "0".repeat(52)), "nar_size": 120, "references": []});
+    let response =
+        Fleet::start("").request("shop", "/v1/closures", Some(&json!({"root": path, "paths": {path: contents}})));
+    assert!(response.0 == 403 && response.1.contains("deploy by `git push`"), "{response:?}");
+}
+
+#[test]
+fn a_restarted_container_is_reachable_on_a_node_without_shared_mounts() {
+    let fleet = Fleet::start_after("", "while umount -l /run/netns; do :; done");
+    fleet.apply("shop", r#"boxed("web", ports = {"http": 8081}, drain = "0s")"#);
+    fleet.ok("shop", &["restart", "web"]);
+    fleet.exec("shop", "web", "busybox httpd -p 8081 >/dev/null 2>&1");
+    std::net::TcpStream::connect((Fleet::node(), 8081)).unwrap();
+}
+
+#[test]
 fn a_deeply_nested_volume_is_replaced_and_the_agent_survives() {
     let mut fleet = Fleet::start("");
     fleet.apply("shop", r#"program("deep", volumes = {"data": volume()}, memory = "512MiB")"#);

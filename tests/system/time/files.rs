@@ -11,7 +11,7 @@ use crate::common::{TestEnvironment, example, output};
 /// Writes the press, and a node with every kind of receiver and of serving.
 fn declare(environment: &TestEnvironment) -> String {
     let roof = r#"
-base("antenna", time = gps("/dev/ttyS0", pps = "/dev/pps0", servers = ["10.0.0.9"], serve_ntp = ["10.0.0.0/8"], serve_ptp = ptp("eth0")))
+base("antenna", unmanaged = True, time = gps("/dev/ttyS0", pps = "/dev/pps0", servers = ["10.0.0.9"], serve_ntp = ["10.0.0.0/8"], serve_ptp = ptp("eth0")))
 node("roof", base = "antenna", cpu = 1, memory = "1GiB")
 "#;
     let text = fs::read_to_string(example("press/icefield.star")).unwrap() + roof;

@@ -36,7 +36,7 @@ fn rough_server() -> (TimeServer, ServerFaults) {
 
 const TWO_NODES: &str = r#"
 cluster("c")
-base("timed", time = ntp(["10.0.0.1"]))
+base("timed", unmanaged = True, time = ntp(["10.0.0.1"]))
 node("n1", base = "timed", cpu = 2, memory = "1GiB")
 node("n2", base = "timed", cpu = 2, memory = "1GiB")
 telemetry(every = "1s")

@@ -36,7 +36,7 @@ fn beside<'a>(command: &'a mut Command, chrony: &Chrony) -> &'a mut Command {
 fn the_agent_reads_an_old_receiver_and_tells_its_troubles() {
     require::program("chronyd");
     let (mut environment, receiver) = (TestEnvironment::new(), OldReceiver::start());
-    let base = format!("base(\"antenna\", time = gps({:?}, gpsd = False))", receiver.device);
+    let base = format!("base(\"antenna\", unmanaged = True, time = gps({:?}, gpsd = False))", receiver.device);
     environment.write(
         "icefield.star",
         &format!("cluster(\"c\")\n{base}\nnode(\"roof\", base = \"antenna\", cpu = 1, memory = \"1GiB\")"),
@@ -96,8 +96,8 @@ fn a_node_with_a_receiver_serves_another_by_ptp() {
     let file = r#"
 cluster("c")
 line = ptp("eth0", domain = 7, hardware = False, accuracy = "30ms")
-base("antenna", time = gps("/dev/ttyS0", pps = True, serve_ptp = line))
-base("floor", time = line)
+base("antenna", unmanaged = True, time = gps("/dev/ttyS0", pps = True, serve_ptp = line))
+base("floor", unmanaged = True, time = line)
 node("roof", base = "antenna", cpu = 1, memory = "1GiB")
 node("cellar", base = "floor", cpu = 1, memory = "1GiB")
 "#;

@@ -34,7 +34,7 @@ impl Compiler<'_> {
                 "exec()",
                 "a pod does not see the programs of its node; give it package = folder(…), or use nix() or container()",
             ),
-            Run::Nixos { .. } => self.findings.refuse("nixos()", "a pod cannot change the system of its node"),
+            Run::Nixos(_) => self.findings.refuse("nixos()", "a pod cannot run its own systemd"),
             Run::Microvm(_) => {
                 self.findings.refuse("microvm()", "a pod cannot boot a system; use container(isolation = \"vm\")");
             }

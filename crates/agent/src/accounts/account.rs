@@ -2,8 +2,6 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::process::Credentials;
-
 /// The machine's user that a replica's programs run as: its main program and its health checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
@@ -26,12 +24,6 @@ pub(crate) struct Account {
 impl Account {
     pub(crate) const fn is_root(&self) -> bool {
         self.uid == 0
-    }
-
-    /// Replaces its user and groups with those of a process.
-    pub(crate) fn set_credentials(&mut self, credentials: Credentials) {
-        self.group = None;
-        (self.uid, self.gid, self.groups) = (credentials.uid, credentials.gid, credentials.groups);
     }
 
     /// Returns the variables that a login would set.

@@ -87,8 +87,11 @@ impl Accounts {
         names: &Path,
     ) -> Result<Option<Account>, NotStarted> {
         let root = SystemUser::root();
+        let is_nixos = matches!(unit.run, Run::Nixos(_));
         let (allowed, user) = match (&self.users, &unit.user) {
             (ServiceUsers::Agent, _) => return Ok(None),
+            // It has CAP_SYS_ADMIN, and so needs a user namespace even in a development cluster.
+            _ if is_nixos => (None, None),
             (ServiceUsers::Named, None) if unit.process.privileges().next().is_none() => return Ok(None),
             (ServiceUsers::Named, user) => (None, user.as_ref().or(Some(&root))),
             (ServiceUsers::Own { allowed }, user) => (Some(allowed.as_slice()), user.as_ref()),
@@ -103,16 +106,9 @@ impl Accounts {
             home: work.to_owned(),
             names: Some(names.to_owned()),
         };
-        if matches!(unit.run, Run::Nixos { .. })
-            && allowed.is_some_and(|allowed| !allowed.iter().filter_map(user_of).any(SystemUser::is_root))
-        {
-            return Err(NotStarted::for_good(
-                "NixOS modules run as root in part: start the agent with --allow-user root",
-            ));
-        }
         let mut account = match user {
             // Images expect to start as root, and to have other users.
-            None if matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
+            None if is_nixos || matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
                 let ids = ContainerIds::of(&self.home, service.namespace()).map_err(NotStarted::for_now)?;
                 Account { names: None, ..unlisted(ids.first) }
             }

@@ -284,7 +284,7 @@ impl Attempt {
     }
 
     /// Begins to go back to the previous system, if there is one.
-    fn go_back(&mut self, reason: String, machine: &MachineState, clock: &Clock) {
+    pub(super) fn go_back(&mut self, reason: String, machine: &MachineState, clock: &Clock) {
         let Some(before) = &self.before else {
             return self.fail(format!("{reason}; there is no system before to go back to"));
         };

@@ -6,14 +6,14 @@ use std::process::{ExitStatus, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_nix::Sources;
-use icefield_spec::StorePath;
+use icefield_nix::{Sources, boot_settings};
+use icefield_spec::{BootSettings, StorePath};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::attempt::{MachineChange, MachineState, PreviousSystem};
 use super::clock::Clock;
-use super::orphans;
+use super::{failed_units, orphans};
 use crate::exchange::Exchange;
 use crate::time::{Uptime, since_1970};
 
@@ -22,9 +22,6 @@ const OUTPUT: usize = 400;
 
 /// The maximum number of store paths in the arguments of one command.
 const AT_ONCE: usize = 500;
-
-/// The parts of a system that need a restart of the machine if they differ from those it was started with.
-const OF_THE_KERNEL: [&str; 3] = ["kernel", "initrd", "kernel-modules"];
 
 /// The settings for changing the NixOS system of a node.
 #[derive(Debug, Clone)]
@@ -101,7 +98,7 @@ impl Host {
             profile: self.profile(),
             running: leads_to(&self.config.run.join("current-system")),
             booted: leads_to(&booted),
-            needs_restart: wanted.is_some_and(|wanted| booted.exists() && differs(&booted, wanted.as_ref())),
+            needs_restart: wanted.is_some_and(|wanted| needs_reboot(&self.config.run, wanted.as_ref())),
             healthy: Default::default(),
         }
     }
@@ -205,7 +202,11 @@ impl Host {
         let file = File::create(&self.switch_output).map_err(unwritable)?;
         let to = (file.try_clone().map_err(unwritable)?.into(), file.into());
         let output = self.output(&command, input, to, limit).await?;
-        check_status(&command, output.status, &fs::read(&self.switch_output).unwrap_or_default())
+        let printed = fs::read(&self.switch_output).unwrap_or_default();
+        if output.status.code() == Some(failed_units::EXIT_CODE) {
+            return Err(HostError::UnitsFailed(failed_units::parse(&String::from_utf8_lossy(&printed))));
+        }
+        check_status(&command[self.config.switch.len()..], output.status, &printed)
     }
 
     /// Runs a command and returns its output. After `limit`, the command and everything it has started is killed.
@@ -283,6 +284,9 @@ pub(super) enum HostError {
     /// The command ended with an error. `output` is the last line that it wrote.
     #[error("{program} ended with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
+    /// The system is active, but these units have failed.
+    #[error("these units have failed: {}", .0.join(", "))]
+    UnitsFailed(Vec<String>),
     #[error("{0} is no NixOS system: it has no bin/switch-to-configuration")]
     NoSystem(StorePath),
     #[error("cannot write {}: {source}", path.display())]
@@ -298,10 +302,10 @@ fn leads_to(link: &Path) -> Option<StorePath> {
     StorePath::new(fs::canonicalize(link).ok()?.to_str()?).ok()
 }
 
-/// True if the system `wanted` has another kernel, initrd, modules or kernel parameters than `booted`.
-fn differs(booted: &Path, wanted: &Path) -> bool {
-    let target = |system: &Path, part: &str| fs::canonicalize(system.join(part)).ok();
-    let parameters = |system: &Path| fs::read(system.join("kernel-params")).ok();
-    OF_THE_KERNEL.iter().any(|part| target(booted, part) != target(wanted, part))
-        || parameters(booted) != parameters(wanted)
+/// True if the machine with the directory `run` must reboot to run the system `wanted`.
+fn needs_reboot(run: &Path, wanted: &Path) -> bool {
+    let booted = run.join("booted-system");
+    let inhibitors = boot_settings(&run.join("current-system")).inhibitors;
+    booted.exists()
+        && !BootSettings { inhibitors, ..boot_settings(&booted) }.reboot_reasons(&boot_settings(wanted)).is_empty()
 }

@@ -12,7 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use super::attempt::{Attempt, MachineChange, MachineState};
 use super::clock::Clock;
-use super::host::{Host, SystemConfig};
+use super::failed_units;
+use super::host::{Host, HostError, SystemConfig};
+use super::rollback_timer::RollbackTimer;
 use super::step::Step;
 use crate::data::record::{self, Durability};
 use crate::exchange::Exchange;
@@ -47,6 +49,7 @@ pub struct ActivationInput {
 pub struct Activation {
     host: Host,
     record: PathBuf,
+    timer: RollbackTimer,
     attempt: Option<Attempt>,
     /// The attempt as it is on disk.
     saved: Option<Attempt>,
@@ -80,7 +83,9 @@ impl Activation {
         Ok(Self {
             host,
             record,
-            saved: attempt.clone(),
+            timer: RollbackTimer::new(data),
+            // The timer may not match the record, so both are written again.
+            saved: None,
             attempt,
             carried_out: None,
             well_since: None,
@@ -109,6 +114,9 @@ impl Activation {
         self.await_switch(&reports).await;
         let (machine, clock) = self.observe(&BTreeSet::new());
         if let Some(attempt) = &mut self.attempt {
+            if attempt.step.is_open() && self.timer.has_expired(attempt) {
+                attempt.go_back("its agent did not come back, so the rollback timer fired".into(), &machine, &clock);
+            }
             attempt.resume(&machine, &clock);
         }
         loop {
@@ -186,7 +194,8 @@ impl Activation {
             return true;
         }
         let Some(attempt) = &self.attempt else { return true };
-        match record::write(&self.record, attempt, Durability::PowerLoss) {
+        let saved = record::write(&self.record, attempt, Durability::PowerLoss).map_err(io::Error::other);
+        match saved.and_then(|()| self.timer.follow(attempt)) {
             Ok(()) => {
                 tracing::info!(system = %attempt.wanted.path, step = attempt.step.words(), reason = attempt.reason, "activation");
                 self.saved = Some(attempt.clone());
@@ -214,6 +223,7 @@ impl Activation {
             // An attempt that has changed nothing yet gives way to another one at once.
             gone = superseded(input, attempt), if step.is_before_the_switch() => return !gone,
         };
+        let result = result.or_else(|error| without_unrelated_units(error, attempt));
         let failed = result.is_err();
         if let Err(error) = &result {
             tracing::warn!(step = step.words(), error = error.to_string());
@@ -335,6 +345,16 @@ impl Activation {
         }
         reports.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
     }
+}
+
+/// Returns the error of a change, unless it only says that units have failed which the new system has left as they were.
+fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), HostError> {
+    let HostError::UnitsFailed(mut units) = error else { return Err(error) };
+    tracing::warn!(?units, "units have failed during the switch");
+    if let Some(before) = &attempt.before {
+        units.retain(|unit| failed_units::differs(unit, before.system.as_ref(), attempt.wanted.path.as_ref()));
+    }
+    if units.is_empty() { Ok(()) } else { Err(HostError::UnitsFailed(units)) }
 }
 
 /// Checks that a server answers, and that the replicas that were healthy before are healthy again.

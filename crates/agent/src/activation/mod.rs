@@ -14,9 +14,11 @@
 mod attempt;
 mod clock;
 mod closure;
+mod failed_units;
 mod host;
 mod keeper;
 mod orphans;
+mod rollback_timer;
 mod step;
 #[cfg(test)]
 mod tests;

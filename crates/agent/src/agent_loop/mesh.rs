@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_fs::untrusted::remove_tree;
@@ -16,7 +15,6 @@ use crate::data::{Home, access, record};
 use crate::driver::bridge_address;
 use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets};
 use crate::replica::listening_addresses;
-use crate::systemd::{SystemdManager, service_group};
 
 /// The state of the mesh on this node.
 pub(super) struct NodeMesh {
@@ -91,7 +89,6 @@ impl AgentLoop {
             proxy: proxy.map(|id| (id.clone(), self.user_of(plan, id))),
             firewall,
             listeners: self.listeners(plan, mesh),
-            groups: BTreeMap::new(),
             memory: proxy.and_then(|id| plan.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
             is_closed: !mesh.permissive && book.is_published,
         });
@@ -131,7 +128,6 @@ impl AgentLoop {
             let is_guarded = match plan.unit(id).map(|planned| &planned.unit.run) {
                 Some(Run::Mesh {}) => true,
                 // These choose their users themselves.
-                Some(Run::Nixos { .. }) => false,
                 Some(Run::Container(container)) if container.host_network => false,
                 _ => mesh.members.contains_key(&id.service),
             };
@@ -211,7 +207,6 @@ impl AgentLoop {
             }
         }
         self.leave_out_host_ports(&mut input, before.as_ref());
-        input.groups = self.groups_of_modules(plan);
         set(&self.mesh.input, Some(input));
     }
 
@@ -235,19 +230,6 @@ impl AgentLoop {
                 local.ports.remove(&port);
             }
         }
-    }
-
-    /// Returns the control groups of the services whose NixOS modules are planned here or still run.
-    fn groups_of_modules(&self, plan: &NodePlan) -> BTreeMap<ServiceName, PathBuf> {
-        if self.config.systemd.as_ref().is_none_or(|systemd| systemd.manager != SystemdManager::System) {
-            return BTreeMap::new();
-        }
-        let is_module =
-            |id: &&ReplicaId| plan.unit(id).is_some_and(|planned| matches!(planned.unit.run, Run::Nixos { .. }));
-        let running =
-            self.runs.iter().filter(|(_, run)| run.order.units.as_ref().is_some_and(|units| units.slice().is_some()));
-        let modules = plan.replicas.keys().filter(is_module).chain(running.map(|(id, _)| id));
-        modules.map(|id| (id.service.clone(), service_group(&plan.node, &id.service))).collect()
     }
 
     pub(super) fn on_mesh_changed(&mut self, state: MeshState) {

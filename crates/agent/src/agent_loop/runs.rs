@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use icefield_api::TraceParent;
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_spec::{Health, Millis, Probe, Revision};
+use icefield_spec::{Health, Millis, NixosContainer, Probe, Revision};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, CheckedRun, Tasks};
-use crate::core::{CheckKind, NodeState};
+use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::data::ReplicaHome;
 use crate::driver::{NotStarted, driver_of};
 use crate::probe::{CheckedReplica, run_check};
@@ -246,7 +246,9 @@ impl Runs {
         let order = &run.order;
         let mut replica = CheckedReplica::new(Arc::clone(order), Arc::clone(&self.authorities));
         let mut secrets = None;
-        if matches!(health.probe, Probe::Exec { .. }) {
+        let is_nixos = order.sandbox.as_ref().is_some_and(|sandbox| sandbox.driver == "nixos");
+        let checks_units = is_nixos && kind == CheckKind::Readiness;
+        if checks_units || matches!(health.probe, Probe::Exec { .. }) {
             // An earlier agent may have started the process, so its secrets are read from its environment.
             secrets = order.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
             let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
@@ -257,7 +259,14 @@ impl Runs {
             if let Some((names, process)) = secrets {
                 replica.secrets = spawn_blocking(move || process.variables(&names)).await.unwrap_or_default();
             }
-            let result = run_check(&health, &replica).await;
+            let mut result = CheckResult::Passed;
+            // A failed unit explains more than the closed port that follows from it.
+            if checks_units {
+                result = check_units(&replica).await;
+            }
+            if result == CheckResult::Passed && !(checks_units && health == *NixosContainer::unit_check()) {
+                result = run_check(&health, &replica).await;
+            }
             AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
         });
     }
@@ -303,4 +312,14 @@ async fn release(mounter: &Mounter, order: &Arc<RunOrder>, home: ReplicaHome) {
     for error in mounter.unmount(&order.mounts).await {
         tracing::warn!(replica = %order.replica, "{error}");
     }
+}
+
+/// Checks that a NixOS container has booted, and that none of its units has failed.
+async fn check_units(replica: &CheckedReplica) -> CheckResult {
+    let CheckResult::Failed(reason) = run_check(NixosContainer::unit_check(), replica).await else {
+        return CheckResult::Passed;
+    };
+    // Until the container has booted, the reason is one of many errors of Podman.
+    let own = reason.find("failed units: ").or_else(|| reason.find("systemd is "));
+    CheckResult::Failed(own.map_or("systemd is booting, or does not respond", |start| &reason[start..]).to_owned())
 }

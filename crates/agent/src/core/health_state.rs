@@ -53,7 +53,7 @@ impl Checks {
         if !self.has_started(unit) {
             return liveness;
         }
-        liveness.into_iter().chain(self.readiness.due(unit.health.as_ref(), timings)).min()
+        liveness.into_iter().chain(self.readiness.due(unit.readiness(), timings)).min()
     }
 
     /// Advances the time to `now`, and returns a check that must run now.
@@ -63,8 +63,8 @@ impl Checks {
         timings: &Timings,
         now: Moment,
     ) -> Option<(CheckKind, &'a Health)> {
-        if self.has_started(unit) && self.readiness.advance(unit.health.as_ref(), timings, now) {
-            return Some((CheckKind::Readiness, unit.health.as_ref()?));
+        if self.has_started(unit) && self.readiness.advance(unit.readiness(), timings, now) {
+            return Some((CheckKind::Readiness, unit.readiness()?));
         }
         let liveness = unit.liveness.as_ref()?;
         self.liveness.advance(Some(liveness), timings, now).then_some((CheckKind::Liveness, liveness))

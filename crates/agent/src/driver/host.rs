@@ -34,8 +34,6 @@ pub(crate) struct DriverHost {
     /// The working folder of `exec` programs, if not the replica's own.
     pub(crate) exec_dir: Option<PathBuf>,
     pub(crate) nix: NixConfig,
-    /// True if a systemd runs replicas here.
-    pub(crate) has_systemd: bool,
     /// True if services must not have the rights of the agent.
     pub(crate) separates_users: bool,
     /// See [`crate::AgentConfig::shim_command`].
@@ -84,7 +82,6 @@ impl DriverHost {
             tool_path,
             exec_dir: None,
             nix,
-            has_systemd: false,
             separates_users: false,
             shim: Vec::new(),
             dns: None,

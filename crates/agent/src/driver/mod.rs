@@ -7,7 +7,6 @@ mod exec;
 mod host;
 mod microvm;
 mod nix;
-mod nixos;
 mod package;
 mod proxy;
 pub(crate) mod sandbox;
@@ -37,8 +36,8 @@ const DRIVERS: &[&dyn Driver] = &[
     &exec::ExecDriver,
     &package::PackageDriver,
     &nix::NixDriver,
-    &nixos::NixosDriver,
-    &container::ContainerDriver,
+    &container::ContainerDriver::Nixos,
+    &container::ContainerDriver::Application,
     &microvm::MICROVM_QEMU,
     &microvm::MICROVM_FIRECRACKER,
     &microvm::CONTAINER_QEMU,

@@ -1,6 +1,7 @@
 //! Exchanges closures and packages with other nodes. This node serves what its store has and what it is currently fetching. It fetches
 //! what it lacks from the nodes that the leading server names, nearest first. Whoever sends a closure, it must be signed by a key that
-//! is trusted here. Packages need no signature, because their hash proves their contents.
+//! is trusted here, or match the manifest that the servers have for it.
+//! Packages need no signature, because their hash proves their contents.
 
 mod local_cache;
 mod packages;
@@ -15,10 +16,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use icefield_api::ClosurePeers;
+use icefield_api::{ClosureManifest, ClosurePeers};
 use icefield_cache::{
     Cache, CacheInfo, Closures, FetchOptions, Fetcher, Folder, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
-    Server, StoreDir, UnpackedPackages,
+    SecretKey, Server, Source, StoreDir, UnpackedPackages, manifest_narinfos,
 };
 use icefield_fs::untrusted::remove_tree;
 use icefield_nix::{NixConfig, Sources};
@@ -84,6 +85,8 @@ struct Download {
     /// The packing of a package that is unpacked here. Until it has ended, the fetcher would download the package again.
     packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
+    /// The key for which `nix` accepts the paths of the manifest, if there is one.
+    key: Option<PublicKey>,
 }
 
 impl Exchange {
@@ -151,17 +154,20 @@ impl Exchange {
     /// Begins to fetch a closure for this node; `nix` gets it through the returned cache. Returns `None` if there is no source except those
     /// that `nix` must ask itself.
     pub(crate) async fn open(&self, path: &StorePath) -> Option<LocalCache> {
-        let hash = hash_of(path).filter(|_| self.has_peers)?;
-        let fetcher = {
+        let hash = hash_of(path)?;
+        let Download { fetcher, key, .. } = {
             let _alone = self.beginning.lock().await;
             let peers = self.find_peers(hash, ANSWER).await.unwrap_or_default();
             let is_asked = |url: &String| peer_security::without_nix(url).is_some();
-            if peers.peers.is_empty() && !self.sources.substituters.iter().any(is_asked) {
+            let has_sources = !peers.peers.is_empty() || self.sources.substituters.iter().any(is_asked);
+            if peers.manifest.is_none() && !(self.has_peers && has_sources) {
                 return None;
             }
-            self.begin(hash, path, &peers)?.fetcher
+            self.begin(hash, path, &peers)?
         };
-        match LocalCache::open(fetcher, &self.sources).await {
+        let mut sources = self.sources.clone();
+        sources.trusted_keys.extend(key.map(|key| key.to_string()));
+        match LocalCache::open(fetcher, &sources).await {
             Ok(cache) => Some(cache),
             Err(error) => {
                 tracing::warn!(%path, %error, "it cannot be got from other nodes");
@@ -179,13 +185,11 @@ impl Exchange {
 
     /// Returns the nodes that have a closure, according to the leading server, or `None` if it does not answer within `patience`.
     async fn find_peers(&self, hash: PathHash, patience: Duration) -> Option<ClosurePeers> {
-        if !self.has_peers {
-            return None;
-        }
         let ask = async {
             loop {
                 match self.servers.client().closure_peers(&self.node, hash.as_str()).await {
-                    Ok(peers) => return Some(peers),
+                    Ok(peers) if self.has_peers => return Some(peers),
+                    Ok(peers) => return Some(ClosurePeers { peers: Vec::new(), ..peers }),
                     Err(error) => {
                         tracing::debug!(%hash, %error, "no server says who has it");
                         if !error.is_passing() {
@@ -201,7 +205,8 @@ impl Exchange {
 
     fn begin(&self, hash: PathHash, path: &StorePath, peers: &ClosurePeers) -> Option<Download> {
         let packages = path.is_package();
-        if self.trusted.is_empty() && !packages {
+        let manifest = peers.manifest.as_ref();
+        if self.trusted.is_empty() && !packages && manifest.is_none() {
             return None;
         }
         self.delete_unused();
@@ -215,14 +220,17 @@ impl Exchange {
         };
         let sources = peers.peers.iter().filter_map(|peer| self.peer_security.peer(peer, hash));
         let peers = Peers::given(self.node.as_str(), sources);
-        let upstreams = match packages {
-            true => self.peer_security.servers(&self.servers.client().servers()),
-            false => self.peer_security.upstreams(&self.sources),
+        let upstreams = if packages || manifest.is_some() {
+            self.peer_security.servers(&self.servers.client().servers()).into_iter().map(Source::by_content).collect()
+        } else {
+            self.peer_security.upstreams(&self.sources)
         };
         let options = FetchOptions { unpack: true, packages, at_once: AT_ONCE, ..FetchOptions::default() };
         let fetcher = Fetcher::with(options, folder, Some(peers), upstreams, self.trusted.clone());
         let packing = packages.then(|| self.pack_own(&fetcher, path).shared());
-        let download = Download { fetcher, packing, since: Instant::now() };
+        let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
+        let key = key.inspect_err(|error| tracing::warn!(%path, %error, "its manifest cannot be used")).ok()?;
+        let download = Download { key, fetcher, packing, since: Instant::now() };
         self.downloads().insert(hash, download.clone());
         Some(download)
     }
@@ -292,6 +300,15 @@ impl std::fmt::Debug for Exchange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Exchange").field("node", &self.node).finish_non_exhaustive()
     }
+}
+
+/// Has `fetcher` accept the paths of `manifest`. Nix wants signatures, so they get those of a new key, which is returned.
+fn pin(fetcher: &Fetcher, manifest: &ClosureManifest) -> std::io::Result<PublicKey> {
+    let key = SecretKey::generate("icefield-cluster").map_err(std::io::Error::other)?;
+    let mut narinfos = manifest_narinfos(manifest)?;
+    narinfos.iter_mut().for_each(|info| info.sign(&key));
+    fetcher.pin(narinfos);
+    Ok(key.public())
 }
 
 fn hash_of(path: &StorePath) -> Option<PathHash> {

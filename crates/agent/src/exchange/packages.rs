@@ -22,6 +22,7 @@ impl Exchange {
             let known = self.downloads().get(&hash).map(|one| Arc::clone(&one.fetcher));
             match known {
                 Some(fetcher) => Some(fetcher),
+                None if !self.has_peers => self.begin(hash, path, &Default::default()).map(|download| download.fetcher),
                 None => {
                     let peers = self.find_peers(hash, PACKAGE_ANSWER).await.unwrap_or_default();
                     self.begin(hash, path, &peers).map(|download| download.fetcher)

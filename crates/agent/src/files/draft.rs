@@ -52,7 +52,7 @@ pub(crate) fn draft(
     data: &FileData<'_>,
 ) -> Result<Drafts, NotStarted> {
     let variables = replica_variables(unit, context).map_err(NotStarted::for_good)?;
-    let is_container = matches!(unit.run, Run::Container(_));
+    let is_container = matches!(unit.run, Run::Container(_) | Run::Nixos(_));
     let mut files = Vec::new();
     let mut templates = Vec::new();
     for (path, file) in &unit.files {
@@ -67,11 +67,17 @@ pub(crate) fn draft(
                 value.ok_or_else(|| NotStarted::for_now(format!("the secret {secret} is not there")))?.reveal().to_vec()
             }
         };
+        let is_roots = matches!(unit.run, icefield_spec::Run::Nixos(_));
         files.push(RenderedFile {
             path: folder.join(path.trim_start_matches('/')),
             content: Zeroizing::new(content),
             // Only the container sees the file, and which of its users needs it is not known here.
-            mode: if is_container && file.mode == FileMode::SECRET { 0o444 } else { file.mode.bits() },
+            mode: match file.mode {
+                mode if is_roots && mode.bits() & 0o111 != 0 => 0o555,
+                mode if is_roots || is_container && mode == FileMode::SECRET => 0o444,
+                mode => mode.bits(),
+            },
+            is_roots,
             is_mounted: is_container,
             reload: file.reload,
         });

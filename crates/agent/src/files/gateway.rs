@@ -42,6 +42,7 @@ pub(crate) fn proxy_file(
         path: folder.join(ProxyConfig::FILE),
         content: Zeroizing::new(serde_json::to_vec(&config).map_err(NotStarted::for_good)?),
         mode: FileMode::SECRET.bits(),
+        is_roots: false,
         is_mounted: false,
         reload: None,
     })

@@ -17,6 +17,8 @@ pub(crate) struct RenderedFile {
     pub(crate) mode: u32,
     /// True if the file is mounted into a container, which would not see another file at the same path.
     pub(crate) is_mounted: bool,
+    /// True if the file stays root's, because its container could remount it writable.
+    pub(crate) is_roots: bool,
     pub(crate) reload: Option<Reload>,
 }
 
@@ -62,7 +64,9 @@ impl RenderedFile {
         }
         let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&draft)?;
         file.write_all(&self.content)?;
-        if let Access::Of { uid, gid } = access {
+        if let Access::Of { uid, gid } = access
+            && !self.is_roots
+        {
             fchown(&file, Some(uid), Some(gid))?;
         }
         file.set_permissions(Permissions::from_mode(self.mode))?;

@@ -1,9 +1,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Once;
+use std::path::PathBuf;
 
 use icefield_spec::{Mesh, MeshConfig};
 
@@ -29,16 +27,7 @@ impl Firewall {
     pub(super) fn apply(&self, input: &MeshInput, proxy: u32) -> io::Result<()> {
         // A connection needs a route before the firewall sees it, and a node need not have a default one.
         netlink::add_loopback_route(REDIRECTED.first, REDIRECTED.prefix)?;
-        let modules = module_rules(input);
-        match self.run(&rules(input, proxy, &modules)) {
-            // Linux knows such rules only since 5.13, and the other services need none.
-            Err(error) if modules != ModuleRules::default() => {
-                self.run(&rules(input, proxy, &ModuleRules::default()))?;
-                static WARNED: Once = Once::new();
-                WARNED.call_once(|| tracing::warn!(%error, "NixOS modules cannot call through the mesh"));
-            }
-            applied => applied?,
-        }
+        self.run(&rules(input, proxy))?;
         let Some(containers) = protected_containers(&input.config).filter(|_| input.is_closed) else {
             // The kernel may have no tables for bridges, and then there is none to delete.
             return self.run(&deletion("bridge")).or(Ok(()));
@@ -68,52 +57,21 @@ impl Firewall {
 /// The condition for the first packet of a connection. Those that are open already stay so.
 const OPENS: &str = "tcp flags & (syn | ack) == syn";
 
-/// The rules that treat the processes in a control group like those of their service's user, by the chain that they belong to.
-#[derive(Default, PartialEq, Eq)]
-struct ModuleRules {
-    divert: String,
-    inside: String,
-    callers: String,
-}
-
-/// Returns the rules for the services that are made of NixOS modules, and creates their control groups: a rule can only name one that
-/// exists, and must be there before the first process. systemd takes the group over, and keeps it while the machine runs.
-fn module_rules(input: &MeshInput) -> ModuleRules {
-    // nft looks for groups below this folder. Machines with both versions of them have the second one in a subfolder.
-    let root = Path::new("/sys/fs/cgroup");
-    let version_2 =
-        ["", "unified"].map(Path::new).into_iter().find(|folder| root.join(folder).join("cgroup.controllers").exists());
-    let (mut rules, range, outbound) = (ModuleRules::default(), redirected_range(), Mesh::OUTBOUND_PORT);
-    for (service, group) in &input.groups {
-        let Some((local, folder)) = input.config.local.get(service).zip(version_2) else { continue };
-        let address = local.users.first().and_then(|user| MeshConfig::address_of_user(*user));
-        let path = folder.join(group);
-        let Some(address) = address.filter(|_| fs::create_dir_all(root.join(&path)).is_ok()) else { continue };
-        let is_own = format!("socket cgroupv2 level {} \"{}\"", group.iter().count(), path.display());
-        rules.divert += &format!("ip daddr {range} meta l4proto tcp {is_own} dnat ip to {address}:{outbound}\n");
-        rules.callers += &format!("{OPENS} ip daddr {address} {is_own} accept\n");
-        if let Some(ports) = set(local.ports.keys()) {
-            rules.inside += &format!("tcp dport {ports} fib daddr type local {is_own} accept\n");
-        }
-    }
-    rules
-}
-
 fn redirected_range() -> String {
     format!("{}/{}", REDIRECTED.first, REDIRECTED.prefix)
 }
 
-fn rules(input: &MeshInput, proxy: u32, modules: &ModuleRules) -> String {
-    let (config, is_closed, owners) = (&input.config, input.is_closed, owner_chains(input, &modules.callers));
+fn rules(input: &MeshInput, proxy: u32) -> String {
+    let (config, is_closed, owners) = (&input.config, input.is_closed, owner_chains(input));
     let (range, outbound) = (redirected_range(), Mesh::OUTBOUND_PORT);
     let users = config.local.values().flat_map(|local| &local.users);
     let users = set(users.filter_map(|user| Some(format!("{user} : {}", MeshConfig::address_of_user(*user)?))));
     let divert =
         users.map(|users| format!("ip daddr {range} meta l4proto tcp dnat ip to meta skuid map {users} : {outbound}"));
-    let divert = modules.divert.clone() + &divert.unwrap_or_default();
+    let divert = divert.unwrap_or_default();
     let closed = config.local.values().filter(|_| is_closed);
     let ports = set(closed.clone().flat_map(|local| local.ports.keys()).chain([&outbound])).unwrap_or_default();
-    let mut inside = modules.inside.clone();
+    let mut inside = String::new();
     for local in closed {
         let Some(ports) = set(local.ports.keys()) else { continue };
         let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
@@ -154,8 +112,8 @@ fn rules(input: &MeshInput, proxy: u32, modules: &ModuleRules) -> String {
     )
 }
 
-/// Returns the chains that keep one user from passing for another. `modules` are the rules that admit callers by their control group.
-fn owner_chains(input: &MeshInput, modules: &str) -> String {
+/// Returns the chains that keep one user from passing for another.
+fn owner_chains(input: &MeshInput) -> String {
     let mut chains = String::new();
     let users = input.config.local.values().flat_map(|local| &local.users);
     let callers: Vec<_> = users.filter_map(|user| Some((user, MeshConfig::address_of_user(*user)?))).collect();
@@ -165,7 +123,6 @@ fn owner_chains(input: &MeshInput, modules: &str) -> String {
         chains += &format!(
             "chain callers {{
                 type filter hook output priority 0
-                {modules}
                 {OPENS} meta skuid . ip daddr {pairs} accept
                 {OPENS} ip daddr {addresses} tcp dport {} reject with tcp reset
             }}\n",

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,8 +46,6 @@ pub(crate) struct MeshInput {
     pub(crate) firewall: Option<Firewall>,
     /// The users that listen at the ports of the proxy and of the services, where they are known.
     pub(crate) listeners: BTreeMap<u16, u32>,
-    /// The control groups of the services that are made of NixOS modules, below that of the machine's systemd. Their users tell nothing.
-    pub(crate) groups: BTreeMap<ServiceName, PathBuf>,
     /// The memory of the proxy.
     pub(crate) memory: Bytes,
     /// True if the firewall closes the ports of services.

@@ -6,7 +6,6 @@ mod lock;
 mod sweep;
 mod table;
 
-pub(crate) use credentials::Credentials;
 pub(crate) use identity::{Process, boot_id};
 pub(crate) use lock::{RunLock, lock_holder};
 pub(crate) use sweep::{

@@ -114,9 +114,8 @@ impl Launcher {
             home: &home,
             account: account.as_ref(),
             program: &program,
-            variables: &variables,
             secrets: secret.as_ref().map(|_| self.home.private_of(id).join("variables.env")).as_deref(),
-        })?;
+        });
         let (secret, secret_values) = secret.unzip();
         let order = RunOrder {
             run: parameters.run,
@@ -156,10 +155,8 @@ impl Launcher {
         id: &ReplicaId,
         unit: &Unit,
         volumes: &VolumeDirectories,
-        account: Option<&Account>,
+        owner: Option<&Account>,
     ) -> Result<(Access, Vec<PathBuf>), NotStarted> {
-        // The units of NixOS modules run as one of the machine's users, or as one that systemd creates when they start.
-        let owner = account.filter(|account| !matches!(unit.run, Run::Nixos { .. }) || account.names.is_none());
         let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
         access::open_paths(&self.home, id, access).map_err(NotStarted::for_now)?;
         volumes.open(access).map_err(NotStarted::for_now)?;
@@ -195,9 +192,9 @@ impl Launcher {
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
-    fn units(&self, replica: &UnitReplica<'_>) -> Result<Option<UnitOrder>, NotStarted> {
+    fn units(&self, replica: &UnitReplica<'_>) -> Option<UnitOrder> {
         let systemd = self.systemd.as_ref().ok().and_then(Option::as_ref);
-        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.order(replica)).transpose()
+        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.order(replica))
     }
 
     /// Creates the control groups of a replica. If that fails, the replica runs without limits.
@@ -238,9 +235,8 @@ impl Launcher {
         match order.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
                 // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
-                // from it. The units of modules get their variables directly.
-                let is_held_back = order.account.is_some() && !matches!(unit.run, Run::Nixos { .. });
-                let prefix = if is_held_back { HELD_BACK } else { "" };
+                // from it.
+                let prefix = if order.account.is_some() { HELD_BACK } else { "" };
                 write_environment(file, prefix, values).map_err(NotStarted::for_now)
             }
             None => record::write(&secret.file, values, Durability::ThisBoot).map_err(NotStarted::for_now),

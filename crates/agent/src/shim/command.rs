@@ -7,7 +7,7 @@ use std::process::Command;
 use super::exec::join_groups;
 use super::exec_error::ExecError;
 use super::surroundings::take_on;
-use super::{HELD_BACK, ProcessRecord, RunOrder, fail, pack, unpack};
+use super::{HELD_BACK, RunOrder, fail, pack, unpack};
 use crate::data::{ReplicaHome, record};
 use crate::driver::{Task, driver_of};
 
@@ -35,15 +35,9 @@ pub(crate) fn do_as_replica(order: &RunOrder, home: &ReplicaHome, task: &Task) -
     }
 }
 
-/// Reads the replica's order, with the user that its health checks run as. Units of NixOS modules may define another user.
+/// Reads the replica's order.
 pub(crate) fn order(home: &ReplicaHome) -> Result<RunOrder, ExecError> {
-    let order = record::read::<RunOrder>(&home.run())?;
-    let mut order = order.ok_or_else(|| ExecError::NoOrder(home.run()))?;
-    if let (Some(units), Some(account)) = (&order.units, &mut order.account) {
-        let record = record::read::<ProcessRecord>(&home.process())?;
-        *account = units.account_of_checks(account, record.and_then(|record| record.process.credentials()));
-    }
-    Ok(order)
+    record::read(&home.run())?.ok_or_else(|| ExecError::NoOrder(home.run()))
 }
 
 /// Gives this process the control groups, the user and the surroundings of a replica.

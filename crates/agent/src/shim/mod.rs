@@ -58,7 +58,6 @@ pub(crate) use log_times::{LineTimes, record_time};
 pub(crate) use order::{
     ExitRecord, HELD_BACK, Outcome, ProcessRecord, ProgramOrder, RunOrder, SecretVariables, StopRequest,
 };
-pub(crate) use privileges::kept_capabilities;
 pub(crate) use running_program::signal_number;
 pub(crate) use supervise::STARTED;
 pub(crate) use surroundings::{Surroundings, check_limit};

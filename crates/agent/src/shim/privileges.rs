@@ -66,7 +66,7 @@ fn become_user(account: &Account) -> io::Result<()> {
 }
 
 /// Returns the capabilities that a program needs to listen on `ports`.
-pub(crate) fn kept_capabilities(mut ports: impl Iterator<Item = u16>) -> CapabilitySet {
+fn kept_capabilities(mut ports: impl Iterator<Item = u16>) -> CapabilitySet {
     match ports.any(|port| port < FIRST_FREE_PORT) {
         true => CapabilitySet::NET_BIND_SERVICE,
         false => CapabilitySet::empty(),

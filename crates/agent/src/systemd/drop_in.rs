@@ -1,12 +1,13 @@
 //! The drop-in for a service of a replica: the settings that depend on the node, and those that leave tasks to the agent.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
 use icefield_emit::{cpu_weight, is_plain_path, kill_mode, stop_timeout, unit_argument, unit_assignment};
 use icefield_plan::ReplicaId;
-use icefield_spec::{Bytes, Cpu, Millis, Stop};
+use icefield_spec::{Bytes, Cpu, Unit};
+
+use crate::shim::ProgramOrder;
 
 /// The content of a drop-in.
 #[derive(Debug, Clone, Copy)]
@@ -15,73 +16,35 @@ pub(super) struct DropIn<'a> {
     pub(super) mark: &'a str,
     /// The target that represents the replica.
     pub(super) target: &'a str,
-    pub(super) variables: &'a BTreeMap<String, String>,
-    /// The settings for its user and that user's privileges, one per line.
-    pub(super) user: &'a str,
+    pub(super) program: &'a ProgramOrder,
+    pub(super) unit: &'a Unit,
+    /// True if the program has its own user. The shim then applies all restrictions but the task limit.
+    pub(super) has_own_user: bool,
     /// The file with the secret variables.
     pub(super) secrets: Option<&'a Path>,
     pub(super) log: &'a Path,
-    /// The signal that asks it to end, if its unit does not say that.
-    pub(super) stop: Option<Stop>,
-    pub(super) stop_grace: Millis,
-    /// True if the agent restarts it instead of systemd. The agent counts failures, and pauses longer after each one.
-    pub(super) restarted_by_agent: bool,
-    /// True if it counts as active after its process has finished.
-    pub(super) stays_active: bool,
-    /// True if it writes its standard output to a socket, for a client.
-    pub(super) talks_to_a_socket: bool,
-    pub(super) part: Part<'a>,
-}
-
-/// The settings that only one kind of service has.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Part<'a> {
-    /// For `nix(…)`: the only service of the replica.
-    Whole { program: &'a Path, arguments: &'a [String], folder: &'a Path, cpu: Cpu, memory: Bytes },
-    /// For `nixos(…)`: one of the replica's units.
-    Of {
-        slice: &'a str,
-        /// True if systemd creates its user for as long as it runs.
-        dynamic_user: bool,
-        /// The files that it sees below `/etc`, each with its real location.
-        files: &'a BTreeMap<String, String>,
-    },
 }
 
 impl DropIn<'_> {
     pub(super) fn text(&self) -> String {
-        let mut out = format!("{}\n\n[Unit]\nPartOf={}\n", self.mark, self.target);
-        if self.restarted_by_agent {
-            out.push_str("StartLimitIntervalSec=0\n");
+        let Self { mark, target, program, unit, .. } = self;
+        let mut out = format!("{mark}\n\n[Unit]\nPartOf={target}\nStartLimitIntervalSec=0\n");
+        out.push_str("\n[Service]\nExecStart=\nExecStart=");
+        let executable = program.program.to_string_lossy();
+        if !is_plain_path(&executable) {
+            out.push_str("/usr/bin/env ");
         }
-        out.push_str("\n[Service]\n");
-        match self.part {
-            Part::Whole { program, arguments, folder, cpu, memory } => {
-                out.push_str("ExecStart=\nExecStart=");
-                let program = program.to_string_lossy();
-                if !is_plain_path(&program) {
-                    out.push_str("/usr/bin/env ");
-                }
-                unit_argument(&mut out, &program);
-                for argument in arguments.iter().skip(1) {
-                    out.push(' ');
-                    unit_argument(&mut out, argument);
-                }
-                let _ = writeln!(out, "\nWorkingDirectory={}", path(folder));
-                out.push_str(&limits(cpu, memory));
-            }
-            Part::Of { slice, dynamic_user, files } => {
-                let _ = writeln!(out, "Slice={slice}");
-                if dynamic_user {
-                    out.push_str("DynamicUser=yes\n");
-                }
-                for (file, source) in files {
-                    let _ = writeln!(out, "BindReadOnlyPaths={}:{}", escaped(source), escaped(&format!("/etc/{file}")));
-                }
-            }
+        unit_argument(&mut out, &executable);
+        for argument in program.arguments.iter().skip(1) {
+            out.push(' ');
+            unit_argument(&mut out, argument);
         }
-        out.push_str(self.user);
-        for (name, value) in self.variables {
+        let _ = writeln!(out, "\nWorkingDirectory={}", path(&program.folder));
+        out.push_str(&limits(unit.cpu, unit.memory));
+        if self.has_own_user {
+            out.push_str("TasksMax=15%\n");
+        }
+        for (name, value) in &program.environment {
             out.push_str("Environment=");
             unit_assignment(&mut out, name, value);
             out.push('\n');
@@ -89,24 +52,11 @@ impl DropIn<'_> {
         if let Some(file) = self.secrets {
             let _ = writeln!(out, "EnvironmentFile={}", path(file));
         }
-        let _ = match self.talks_to_a_socket {
-            true => writeln!(out, "StandardError=append:{}", path(self.log)),
-            false => writeln!(out, "StandardOutput=append:{}\nStandardError=inherit", path(self.log)),
-        };
-        if self.restarted_by_agent {
-            out.push_str("Restart=no\n");
-            if let Part::Of { .. } = self.part {
-                // Modules may list exit statuses there, after which systemd would restart it in spite of `Restart=no`.
-                out.push_str("RestartForceExitStatus=\n");
-            }
-        }
-        if self.stays_active {
-            out.push_str("RemainAfterExit=yes\n");
-        }
-        if let Some(stop) = self.stop {
+        let _ = writeln!(out, "StandardOutput=append:{}\nStandardError=inherit\nRestart=no", path(self.log));
+        if let Some(stop) = unit.stop {
             let _ = writeln!(out, "KillSignal={}\nKillMode={}", stop.signal.name(), kill_mode(stop));
         }
-        let _ = writeln!(out, "TimeoutStopSec={}", stop_timeout(self.stop_grace));
+        let _ = writeln!(out, "TimeoutStopSec={}", stop_timeout(unit.stop_grace));
         out
     }
 }
@@ -119,60 +69,44 @@ pub(super) fn service(mark: &str, ReplicaId { service, index }: &ReplicaId) -> S
     )
 }
 
-/// Returns the text of the slice that holds all units of a tree.
-pub(super) fn slice(mark: &str, cpu: Cpu, memory: Bytes) -> String {
-    format!("{mark}\n\n[Slice]\n{}", limits(cpu, memory))
-}
-
-/// Returns the lines that limit a service or a slice.
+/// Returns the lines that limit a service.
 pub(super) fn limits(cpu: Cpu, memory: Bytes) -> String {
     format!("CPUWeight={}\nMemoryMax={}\n", cpu_weight(cpu), memory.get())
 }
 
 /// Returns the text of the target that represents a replica.
-pub(super) fn target(mark: &str, what: &str, wants: &BTreeSet<String>) -> String {
-    let wants: Vec<&str> = wants.iter().map(String::as_str).collect();
-    format!("{mark}\n\n[Unit]\nDescription={what}\nDefaultDependencies=no\nWants={}\n", wants.join(" "))
+pub(super) fn target(mark: &str, ReplicaId { service, index }: &ReplicaId, wants: &str) -> String {
+    format!("{mark}\n\n[Unit]\nDescription=Replica {index} of {service}\nDefaultDependencies=no\nWants={wants}\n")
 }
 
 fn path(path: &Path) -> String {
     path.to_string_lossy().replace('%', "%%")
 }
 
-fn escaped(path: &str) -> String {
-    path.replace('\\', "\\\\").replace(':', "\\:").replace('%', "%%").replace(' ', "\\x20")
-}
-
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{StopSignal, StopTarget};
+    use icefield_spec::{Millis, Run, Stop, StopSignal, StopTarget};
 
     use super::*;
 
     #[test]
     fn what_depends_on_the_node_is_written_out() {
-        let variables =
-            BTreeMap::from([("PORT_HTTP".to_owned(), "80".to_owned()), ("A".to_owned(), "5 % $x".to_owned())]);
-        let arguments = ["web", "--port=80", "$x"].map(str::to_owned);
+        let program = ProgramOrder {
+            program: "/nix/store/x/bin/web".into(),
+            arguments: ["web", "--port=80", "$x"].map(str::to_owned).into(),
+            environment: [("PORT_HTTP".into(), "80".into()), ("A".into(), "5 % $x".into())].into(),
+            folder: "/data/100%".into(),
+        };
+        let mut unit = Unit::new(Run::Exec { command: Vec::new() }, Cpu::from_millis(500), Bytes::new(1024));
+        unit.stop_grace = Millis::new(2_000);
         let drop_in = DropIn {
             mark: "# ours",
             target: "icefield-web-0-0123456789.target",
-            variables: &variables,
-            user: "User=7\n",
+            program: &program,
+            unit: &unit,
+            has_own_user: true,
             secrets: Some(Path::new("/data/secrets")),
             log: Path::new("/data/log"),
-            stop: None,
-            stop_grace: Millis::new(2_000),
-            restarted_by_agent: true,
-            stays_active: false,
-            talks_to_a_socket: false,
-            part: Part::Whole {
-                program: Path::new("/nix/store/x/bin/web"),
-                arguments: &arguments,
-                folder: Path::new("/data/100%"),
-                cpu: Cpu::from_millis(500),
-                memory: Bytes::new(1024),
-            },
         };
         insta::assert_snapshot!(drop_in.text(), @r#"
         # ours
@@ -187,7 +121,7 @@ mod tests {
         WorkingDirectory=/data/100%%
         CPUWeight=50
         MemoryMax=1024
-        User=7
+        TasksMax=15%
         Environment="A=5 %% $x"
         Environment=PORT_HTTP=80
         EnvironmentFile=/data/secrets
@@ -197,14 +131,7 @@ mod tests {
         TimeoutStopSec=2s
         "#);
         let stop = Some(Stop { signal: StopSignal::Quit, to: StopTarget::Main });
-        let text = DropIn { stop, ..drop_in }.text();
+        let text = DropIn { unit: &Unit { stop, ..unit.clone() }, ..drop_in }.text();
         assert!(text.contains("\nKillSignal=SIGQUIT\nKillMode=mixed\n"), "{text}");
-        let files = BTreeMap::from([("web.conf".to_owned(), "/nix/store/y:z".to_owned())]);
-        let of = Part::Of { slice: "icefield-web-0-0123456789.slice", dynamic_user: true, files: &files };
-        assert!(DropIn { part: of, ..drop_in }.text().contains("\nRestart=no\nRestartForceExitStatus=\n"));
-        let text = DropIn { part: of, restarted_by_agent: false, ..drop_in }.text();
-        assert!(text.contains("DynamicUser=yes\nBindReadOnlyPaths=/nix/store/y\\:z:/etc/web.conf\n"), "{text}");
-        assert!(!text.contains("Kill"), "the unit's own settings hold: {text}");
-        assert!(!text.contains("Restart") && !text.contains("ExecStart") && !text.contains("MemoryMax"), "{text}");
     }
 }

@@ -2,7 +2,6 @@ use std::time::Duration;
 
 use icefield_api::Exit;
 use icefield_spec::Millis;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::order::UnitOrder;
@@ -28,7 +27,7 @@ const SOON: (Duration, Duration) = (Duration::from_millis(10), Duration::from_mi
 /// The longest pause between two queries if changes cannot be watched.
 const SELDOM: Duration = Duration::from_secs(10);
 
-/// Notices when one of the units that must be active has ended.
+/// Notices when the service has ended.
 pub(crate) struct UnitWatch {
     units: UnitOrder,
     /// The invocation id of the main unit, once it is known.
@@ -68,7 +67,8 @@ pub(crate) async fn await_start(
     });
     match started {
         Ok((process, invocation)) => {
-            units.on_started();
+            // The service has read them.
+            units.delete_secrets();
             Ok((process, RunWatch::Units(UnitWatch::of(units, invocation))))
         }
         Err(error) => {
@@ -78,61 +78,43 @@ pub(crate) async fn await_start(
     }
 }
 
-/// Waits until all required units are active, or one has failed. The units themselves limit the time for that. Returns the process
-/// that represents the replica, and the invocation id of the main unit.
+/// Waits until the service is active or has failed; systemd limits the time. Returns its main process and its invocation id.
 async fn first_process(order: &RunOrder, units: &UnitOrder) -> Result<(Process, Option<String>), NotStarted> {
     let begun = Instant::now();
     loop {
-        let states = show(units).await;
-        let mut each = units.watched.iter().zip(&states);
-        if let Some((name, state)) = each.find(|(_, state)| state.has_ended()) {
-            let failed = |message| Err(NotStarted::for_now(message_about(units, name, message)));
+        let state = show(units).await;
+        if state.has_ended() {
             return match state.outcome(order.memory) {
-                Outcome::NotStarted { message } => failed(message),
+                Outcome::NotStarted { message } => Err(NotStarted::for_now(message)),
                 // The program has already ended. This is reported as its end, and not as a failed start.
-                _ if units.is_main(name) && state.last_pid > 0 => Ok((Process::of_ended(state.last_pid), None)),
-                outcome => failed(outcome.to_string()),
+                _ if state.last_pid > 0 => Ok((Process::of_ended(state.last_pid), None)),
+                outcome => Err(NotStarted::for_now(outcome)),
             };
         }
-        if let Some(process) = up(units, &states) {
-            return Ok((process, invocation(units, &states)));
+        if let Some(process) = up(&state) {
+            return Ok((process, invocation(&state)));
         }
         // A slow start costs few queries, and a fast one is noticed quickly.
-        let pause = (begun.elapsed() / 10).clamp(SOON.0, SELDOM);
-        if timeout(pause, next(&mut ends(&states))).await.is_ok() {
-            // systemd needs a moment to notice that end, too.
-            sleep(SOON.0).await;
-        }
+        sleep((begun.elapsed() / 10).clamp(SOON.0, SELDOM)).await;
     }
 }
 
-/// Returns the process that represents the replica, if all required units are active. They may have no process at all.
-fn up(units: &UnitOrder, states: &[UnitState]) -> Option<Process> {
-    if !states.iter().all(UnitState::is_up) {
-        return None;
-    }
-    match main(units, states) {
-        Some(state) if state.main_pid > 0 => Process::of(state.main_pid).ok(),
-        _ => Some(Process::none()),
-    }
+/// Returns the main process of an active service.
+fn up(state: &UnitState) -> Option<Process> {
+    if state.is_up() { Process::of(state.main_pid).ok() } else { None }
 }
 
-/// Returns the state of the main unit, if there is one.
-fn main<'a>(units: &UnitOrder, states: &'a [UnitState]) -> Option<&'a UnitState> {
-    units.watched.iter().zip(states).find(|(name, _)| units.is_main(name)).map(|(_, state)| state)
+/// Returns the invocation id of an active service.
+fn invocation(state: &UnitState) -> Option<String> {
+    state.is_up().then(|| state.invocation.clone())
 }
 
-/// Returns the invocation id of the main unit, if that is active.
-fn invocation(units: &UnitOrder, states: &[UnitState]) -> Option<String> {
-    main(units, states).filter(|state| state.is_up()).map(|state| state.invocation.clone())
-}
-
-/// Returns the states of the required units. If systemd does not answer, it is asked again until it does.
-async fn show(units: &UnitOrder) -> Vec<UnitState> {
+/// Returns the state of the service. If systemd does not answer, it is asked again until it does.
+async fn show(units: &UnitOrder) -> UnitState {
     let mut pause = SOON.0;
     loop {
-        match units.manager.show(&units.watched()).await {
-            Ok(states) => return states,
+        match units.manager.show(&[&units.service]).await {
+            Ok(mut states) => return states.remove(0),
             Err(error) => tracing::warn!("systemd does not show {}, and is asked again: {error}", units.target),
         }
         sleep(pause).await;
@@ -140,65 +122,32 @@ async fn show(units: &UnitOrder) -> Vec<UnitState> {
     }
 }
 
-/// Returns a message about a unit. It begins with the unit's name, unless it is about the main unit.
-fn message_about(units: &UnitOrder, name: &str, message: String) -> String {
-    if units.is_main(name) { message } else { format!("{name}: {message}") }
-}
-
 impl UnitWatch {
     fn of(units: &UnitOrder, invocation: Option<String>) -> Self {
         Self { units: units.clone(), invocation }
     }
 
-    /// Returns when one of the required units has ended, or when somebody else has restarted the main unit.
+    /// Returns when the service has ended, or when somebody else has restarted it.
     pub(crate) async fn ended(&mut self) {
         let mut pause = SOON.0;
         loop {
-            let states = show(&self.units).await;
-            if states.iter().any(UnitState::has_ended) || self.was_restarted(&states) {
+            let state = show(&self.units).await;
+            if state.has_ended() || self.was_restarted(&state) {
                 return;
             }
-            let mut ends = ends(&states);
-            let changes = states.iter().any(|state| state.active == "deactivating" || state.has_job);
-            let all = ends.len() == states.len();
-            let patience = match (changes, all) {
-                (true, _) => Some(pause),
-                (false, true) => None,
-                // If a process has just ended, another one follows soon, or the unit ends. A unit without any process may stay like
-                // that for ever.
-                (false, false) if pause < SOON.1 => Some(pause),
-                (false, false) => Some(SELDOM),
-            };
-            match patience {
-                Some(patience) => {
-                    let _ = timeout(patience, next(&mut ends)).await;
+            match pidfd(state.main_pid) {
+                Ok(Some(process)) if state.is_up() && !state.has_job => drop(process.readable().await),
+                _ => {
+                    sleep(pause).await;
+                    pause = (pause * 2).min(SOON.1);
                 }
-                None => next(&mut ends).await,
             }
-            pause = if all && !changes { SOON.0 } else { (pause * 2).min(SOON.1) };
         }
     }
 
-    /// True if somebody else has restarted the main unit. It does not count if the unit only has another main process.
-    fn was_restarted(&mut self, states: &[UnitState]) -> bool {
-        let Some(now) = invocation(&self.units, states) else { return false };
+    fn was_restarted(&mut self, state: &UnitState) -> bool {
+        let Some(now) = invocation(state) else { return false };
         *self.invocation.get_or_insert_with(|| now.clone()) != now
-    }
-}
-
-/// Returns tasks that end together with the main processes of units. A unit without a process that can be watched has no task.
-fn ends(states: &[UnitState]) -> JoinSet<()> {
-    let mut ends = JoinSet::new();
-    for fd in states.iter().filter_map(|state| pidfd(state.main_pid).ok().flatten()) {
-        ends.spawn(async move { drop(fd.readable().await) });
-    }
-    ends
-}
-
-/// Returns when the first of these tasks ends; never if there are none.
-async fn next(ends: &mut JoinSet<()>) {
-    if ends.join_next().await.is_none() {
-        std::future::pending::<()>().await;
     }
 }
 
@@ -212,7 +161,7 @@ pub(crate) async fn await_end(
     if let Err(error) = watch.ended().await {
         tracing::error!(replica = %order.replica, %error, "lost sight of its units");
     }
-    let outcome = outcome(order, units, &show(units).await);
+    let outcome = outcome(order, &show(units).await);
     end(order, units).await;
     let started = record::read::<ProcessRecord>(&home.process()).ok().flatten().map(|record| record.started_at);
     let took = started.map_or(Millis::default(), |started| since_1970() - started);
@@ -220,21 +169,15 @@ pub(crate) async fn await_end(
     (outcome, exit)
 }
 
-/// Returns how the run ended: how the first failed unit did or, if none has failed, the first that has ended.
-fn outcome(order: &RunOrder, units: &UnitOrder, states: &[UnitState]) -> Outcome {
-    let ended = || units.watched.iter().zip(states).filter(|(_, state)| state.has_ended());
-    let failed = ended().find(|(_, state)| state.active == "failed");
-    let Some((name, state)) = failed.or_else(|| ended().next()) else {
-        return Outcome::Unknown { message: "it has ended, and runs again: someone else started it".into() };
-    };
-    let outcome = match state.was_tried {
-        true => state.outcome(order.memory),
+/// Returns how the run ended.
+fn outcome(order: &RunOrder, state: &UnitState) -> Outcome {
+    if !state.has_ended() {
+        Outcome::Unknown { message: "it has ended, and runs again: someone else started it".into() }
+    } else if state.was_tried {
+        state.outcome(order.memory)
+    } else {
         // It has run, but systemd forgets the result if somebody stops the target by hand.
-        false => Outcome::Unknown { message: "systemd was told to stop it".into() },
-    };
-    match units.is_main(name) {
-        true => outcome,
-        false => Outcome::Unknown { message: format!("{name}: {outcome}") },
+        Outcome::Unknown { message: "systemd was told to stop it".into() }
     }
 }
 
@@ -255,7 +198,7 @@ async fn end(order: &RunOrder, units: &UnitOrder) {
         sleep(pause).await;
         pause = (pause * 2).min(SELDOM);
     }
-    units.remove_mount_points();
+
     units.delete_secrets();
 }
 
@@ -263,12 +206,12 @@ async fn end(order: &RunOrder, units: &UnitOrder) {
 pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrder) -> Adopted {
     let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
     let record = record.filter(|record| record.run == order.run);
-    let states = timeout(SHOW_TIMEOUT, show(units)).await.ok();
-    if let Some(states) = states.as_ref().filter(|states| states.iter().any(UnitState::has_ended)) {
-        return ended(order, units, record, states).await;
+    let state = timeout(SHOW_TIMEOUT, show(units)).await.ok();
+    if let Some(state) = state.as_ref().filter(|state| state.has_ended()) {
+        return ended(order, units, record, state).await;
     }
-    let process = match (&states, &record) {
-        (Some(states), Some(_)) => up(units, states),
+    let process = match (&state, &record) {
+        (Some(state), Some(_)) => up(state),
         // It is assumed to run. If that is wrong, its watch notices as soon as systemd answers.
         (None, Some(record)) => {
             tracing::warn!(replica = %order.replica, "assumed to run until systemd answers");
@@ -298,16 +241,16 @@ pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrde
         was_healthy: record::read::<u64>(&home.healthy()).ok().flatten() == Some(order.run),
         once: order.once,
     };
-    let invocation = states.and_then(|states| invocation(units, &states));
+    let invocation = state.as_ref().and_then(invocation);
     let watch = RunWatch::Units(UnitWatch::of(units, invocation));
     Adopted { found, order: Some(order.clone()), running: Some((process, watch)) }
 }
 
 /// Adopts a replica whose units have ended.
-async fn ended(order: &RunOrder, units: &UnitOrder, record: Option<ProcessRecord>, states: &[UnitState]) -> Adopted {
+async fn ended(order: &RunOrder, units: &UnitOrder, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
     let how = match &record {
         Some(record) if !record.process.is_of_this_boot() => "the machine was restarted".to_owned(),
-        _ => outcome(order, units, states).to_string(),
+        _ => outcome(order, state).to_string(),
     };
     end(order, units).await;
     let found = match record {

@@ -315,5 +315,5 @@ pub(crate) async fn number_in(file: &Path) -> u32 {
 /// Returns the drivers in a heartbeat, without those that depend on Podman or a hypervisor being installed.
 pub(crate) fn plain_drivers(beat: &Heartbeat) -> Vec<&str> {
     let names = beat.drivers.iter().map(|driver| driver.as_str());
-    names.filter(|name| !name.starts_with("container") && !name.starts_with("microvm")).collect()
+    names.filter(|name| !["container", "microvm", "nixos"].iter().any(|kind| name.starts_with(kind))).collect()
 }

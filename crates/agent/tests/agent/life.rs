@@ -150,12 +150,12 @@ async fn a_missing_program_is_named_and_tried_again() {
 async fn a_unit_without_driver_is_refused_once() {
     let fixture = Fixture::running().await;
     let mut unit = exec(&["true"]);
-    unit.run = Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: Default::default() };
+    unit.run = Run::Nixos(Box::default());
     fixture.want(1, &[("web/0", &unit)]);
     let refused = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
     assert_eq!(
         refused.message.as_deref(),
-        Some("this agent has no nixos driver; for that it needs Nix, and the option --systemd system")
+        Some("this agent has no nixos driver; for that it needs root, Nix and Podman")
     );
     tokio::time::sleep(Duration::from_millis(400)).await;
     fixture.cluster.forget();

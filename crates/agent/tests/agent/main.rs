@@ -61,7 +61,6 @@ fn main() -> ExitCode {
                 templates::TESTS,
                 taking_up::TESTS,
                 system::units::programs::TESTS,
-                system::units::trees::TESTS,
             ];
             runner::run(&all.concat())
         }

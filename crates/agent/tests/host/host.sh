@@ -80,11 +80,12 @@ let
     args = [ "-c" "export PATH=/bin:/usr/bin; eval \"$text\"" ];
   };
   kernelFile = make "kernel-${kernel}" "echo ${kernel} > $out";
-  unit = make "unit-app.service" "mkdir $out; echo ${version} > $out/app.service";
+  unit = make "unit-app.service" "mkdir -p $out/systemd/system; echo ${version} > $out/app.service; ln -s $out/app.service $out/systemd/system";
 in make "nixos-system-${version}" ''
   mkdir -p $out/bin
   for part in kernel initrd kernel-modules; do ln -s ${kernelFile} $out/$part; done
   echo quiet > $out/kernel-params
+  echo '{"dbus": "${if version == "broker" then "broker" else "daemon"}"}' > $out/switch-inhibitors
   ln -s ${unit} $out/etc
   printf '#!/bin/sh\nexec "$NIX_HOST/bin/switch" %s "$1"\n' $out > $out/bin/switch-to-configuration
   chmod +x $out/bin/switch-to-configuration

@@ -177,7 +177,7 @@ impl Download {
         progress: &mut Progress,
     ) -> io::Result<SourceOutcome> {
         // Each source has its own URL for the file.
-        let info = match source.narinfo(self.info.path.hash(), via).await {
+        let info = match source.narinfo(source.key_of(&self.info), via).await {
             Ok(Some(info)) if self.has_same_content(&info) && info.compression.is_read() => info,
             Ok(_) => return Ok(SourceOutcome::Failed),
             Err(error) => {

@@ -52,6 +52,8 @@ pub struct Fetcher {
     peers: Option<Peers>,
     upstreams: Vec<Arc<Source>>,
     trusted: Vec<PublicKey>,
+    /// See [`Self::pin`].
+    pinned: Mutex<HashMap<PathHash, Arc<NarInfo>>>,
     lookups: Mutex<HashMap<PathHash, Lookup>>,
     known: Mutex<HashMap<PathHash, (Instant, Option<LocatedPath>)>>,
     downloads: Mutex<HashMap<PathHash, Arc<Download>>>,
@@ -150,10 +152,17 @@ impl Fetcher {
             peers,
             upstreams: upstreams.into_iter().map(Arc::new).collect(),
             trusted,
+            pinned: Mutex::default(),
             lookups: Mutex::default(),
             known: Mutex::default(),
             downloads: Mutex::default(),
         })
+    }
+
+    /// Sets the narinfos of paths, which the caller vouches for. Sources then only supply NARs with these hashes.
+    pub fn pin(&self, narinfos: impl IntoIterator<Item = NarInfo>) {
+        let by_hash = narinfos.into_iter().map(|info| (info.path.hash(), Arc::new(info)));
+        self.pinned.lock().unwrap_or_else(PoisonError::into_inner).extend(by_hash);
     }
 
     /// Returns the folder that keeps the fetched paths.
@@ -203,6 +212,9 @@ impl Fetcher {
     ) -> Result<Option<Arc<NarInfo>>, FetchError> {
         if let Ok(Some(kept)) = self.folder.narinfo(hash) {
             return Ok(Some(Arc::clone(&kept.info)));
+        }
+        if let Some(info) = self.pinned.lock().unwrap_or_else(PoisonError::into_inner).get(&hash) {
+            return Ok(Some(Arc::clone(info)));
         }
         Ok(self.find(hash, via).await?.map(|found| found.info))
     }

@@ -32,6 +32,8 @@ pub struct Source {
     peer: bool,
     /// The closure that all requested paths belong to.
     closure: Option<PathHash>,
+    /// True if it has store paths as packages, and so knows them by their contents.
+    by_content: bool,
     /// The query that each request has, besides its own.
     query: &'static str,
     /// The end of the time in which it is not asked.
@@ -51,12 +53,22 @@ impl Source {
     pub fn new(url: impl Into<String>, http: Http) -> Self {
         let url: String = url.into();
         let url = url.trim_end_matches('/').to_owned();
-        Self { url, http, peer: false, closure: None, query: "", avoided_until: Mutex::default() }
+        Self { url, http, peer: false, closure: None, by_content: false, query: "", avoided_until: Mutex::default() }
     }
 
     /// Adds this query to each request.
     pub fn with_query(self, query: &'static str) -> Self {
         Self { query, ..self }
+    }
+
+    /// Makes this cache of packages a source for [pinned](super::Fetcher::pin) store paths.
+    pub fn by_content(self) -> Self {
+        Self { by_content: true, ..self }
+    }
+
+    /// Returns the hash under which it has the NAR that `info` describes.
+    pub(super) fn key_of(&self, info: &NarInfo) -> PathHash {
+        if self.by_content { info.package().hash() } else { info.path.hash() }
     }
 
     /// Creates a source for another node, which is asked for paths of `closure`. That node fetches them itself if it

@@ -4,6 +4,7 @@
 //! contents, and no signature is needed. [`Packages`] keeps packed ones: those that a user sends, and those that servers and nodes
 //! pass on. [`UnpackedPackages`] keeps those whose programs run here.
 
+mod closures;
 mod receive;
 mod unpack;
 mod unpacked;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+pub use self::closures::manifest_narinfos;
 pub use self::receive::ReceiveError;
 pub(crate) use self::unpack::unpack;
 pub use self::unpacked::UnpackedPackages;
@@ -68,19 +70,20 @@ impl Packages {
         }
         // The folder itself may be named by a link, which a NAR would contain as such.
         let from = std::fs::canonicalize(from)?;
-        let checker = Checker::new(&Compression::None, u64::MAX)?;
-        let mut writer = NarWriter { draft: BufWriter::new(self.folder.draft()?), checker };
-        let mut entries = 0;
-        nar::pack_selected(&from, &mut writer, &mut |path| {
-            let wanted = is_wanted(path);
-            entries += usize::from(wanted);
-            wanted
-        })?;
-        if entries > MOST_ENTRIES {
-            return Err(io::Error::other(format!("it has {entries} files, and a package has at most {MOST_ENTRIES}")));
-        }
-        let hashes = writer.checker.finish()?;
-        self.place(writer.draft.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
+        self.write_nar(|writer| {
+            let mut entries = 0;
+            nar::pack_selected(&from, writer, &mut |path| {
+                let wanted = is_wanted(path);
+                entries += usize::from(wanted);
+                wanted
+            })?;
+            if entries > MOST_ENTRIES {
+                return Err(io::Error::other(format!(
+                    "it has {entries} files, and a package has at most {MOST_ENTRIES}"
+                )));
+            }
+            Ok(())
+        })
     }
 
     /// Moves a whole package to its place, unless it is there already.
@@ -187,15 +190,19 @@ fn file_name(hashes: &FileHashes) -> String {
 }
 
 fn info(hashes: &FileHashes) -> NarInfo {
+    info_of(hashes.nar_hash, hashes.nar_size)
+}
+
+fn info_of(nar_hash: crate::Hash, nar_size: u64) -> NarInfo {
     NarInfo {
         store_dir: StoreDir::packages(),
-        path: StorePath::of_package(hashes.nar_hash),
-        url: format!("nar/{}", file_name(hashes)),
+        path: StorePath::of_package(nar_hash),
+        url: format!("nar/{}.nar", nar_hash.base32()),
         compression: Compression::None,
-        file_hash: Some(hashes.nar_hash),
-        file_size: Some(hashes.nar_size),
-        nar_hash: hashes.nar_hash,
-        nar_size: hashes.nar_size,
+        file_hash: Some(nar_hash),
+        file_size: Some(nar_size),
+        nar_hash,
+        nar_size,
         references: Vec::new(),
         deriver: None,
         system: None,

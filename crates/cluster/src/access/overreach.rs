@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
-use icefield_spec::{Millis, Name, Quota, Rules, Run, ServiceName, Spec, Unit, Volume};
+use icefield_spec::{Millis, Name, Quota, Rules, ServiceName, Spec, Unit, Volume};
 
 use super::budget::exceeded_budgets;
 use crate::State;
@@ -140,9 +140,7 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
     if let Some(privilege) = unit.privileges().first()
         && !quota.privileged
     {
-        let what =
-            if matches!(unit.run, Run::Nixos { .. }) { "NixOS modules".into() } else { format!("the {privilege}") };
-        missing.push(format!("has {what}, which needs namespace(privileged = True)"));
+        missing.push(format!("has the {privilege}, which needs namespace(privileged = True)"));
     }
     // A terminating replica keeps its ports and memory, which the leader has already given to others.
     if unit.drain.get().saturating_add(unit.stop_grace.get()) > MAX_SHUTDOWN.get() && !quota.privileged {
@@ -226,22 +224,22 @@ mod tests {
     }
 
     #[test]
-    fn only_operators_declare_what_systemd_does_as_root() {
+    fn only_operators_declare_what_runs_as_root() {
         let shop = BTreeSet::from([name("shop")]);
-        let mut with_modules = declared(&[]);
-        let unit = &mut with_modules.services.get_mut("shop/web").unwrap().unit;
-        unit.run = serde_json::from_value(serde_json::json!({ "kind": "nixos", "modules": [] })).unwrap();
+        let mut as_root = declared(&[]);
+        let unit = &mut as_root.services.get_mut("shop/web").unwrap().unit;
+        unit.user = serde_json::from_value("root".into()).unwrap();
         let found = |before: &Spec, after: &Spec| overreach(&Sample::with(&["n1"], before).state, after, &shop);
         assert_eq!(
-            found(&declared(&[]), &with_modules),
-            ["service shop/web has NixOS modules, which needs namespace(privileged = True)"]
+            found(&declared(&[]), &as_root),
+            ["service shop/web has the user root, which needs namespace(privileged = True)"]
         );
-        let mut next = with_modules.clone();
+        let mut next = as_root.clone();
         next.services.get_mut("shop/web").unwrap().replicas = 2;
         next.services.get_mut("shop/web").unwrap().unit.secrets.insert(name("key"), SecretVersion::new(7));
-        assert_eq!(found(&with_modules, &next), [""; 0], "an operator has let it");
+        assert_eq!(found(&as_root, &next), [""; 0], "an operator has let it");
         next.services.get_mut("shop/web").unwrap().unit.env.insert("LD_PRELOAD".into(), "/tmp/x.so".into());
-        assert_eq!(found(&with_modules, &next).len(), 1);
+        assert_eq!(found(&as_root, &next).len(), 1);
     }
 
     #[test]

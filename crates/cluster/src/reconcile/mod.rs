@@ -61,7 +61,7 @@ pub use outlook::Outlook;
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};
 pub use recovery::{Difference, differences};
 
-pub(crate) use bases::{BaseView, NodeProgress, base_waits_for};
+pub(crate) use bases::{BaseView, NodeProgress, base_views, base_waits_for};
 pub(crate) use desired_replicas::DesiredReplicas;
 pub(crate) use drain_preview::preview_drain;
 pub(crate) use host::UnjoinedNodes;

@@ -29,6 +29,7 @@ impl State {
                     }
                     let starts = record.declare(declared_before, base, system, at);
                     if starts {
+                        record.batch = version;
                         record.start_after_asks();
                     }
                     starts
@@ -43,11 +44,13 @@ impl State {
                 events.add(rollout(name, RolloutEvent::Started { from: None, to }));
             }
         }
-        self.bases.retain(|name, _| spec.bases.contains_key(name));
-        for name in spec.bases.keys() {
-            let Some(record) = self.bases.get_mut(name) else { continue };
+        let is_managed = |name: &Name| spec.bases.get(name).is_some_and(|base| !base.unmanaged);
+        for (name, record) in &mut self.bases {
             let is_of = |node: &Name| {
-                spec.fleet_node(node.as_str()).is_some_and(|declared| declared.machine.base.as_ref() == Some(name))
+                is_managed(name)
+                    && spec
+                        .fleet_node(node.as_str())
+                        .is_some_and(|declared| declared.machine.base.as_ref() == Some(name))
             };
             let gone: Vec<Name> = record.nodes.keys().filter(|node| !is_of(node)).cloned().collect();
             for node in gone {
@@ -57,6 +60,7 @@ impl State {
                 }
             }
         }
+        self.bases.retain(|name, _| is_managed(name));
     }
 
     /// Forgets the system that a removed node was asked to run: the node is asked again once it has joined again.

@@ -23,6 +23,8 @@ pub struct BaseRecord {
     /// The version of the state that last changed the base's declaration or rollout. Steps that were decided before it
     /// are refused.
     pub basis: StateVersion,
+    /// The version of the state that declared the present system. Bases with the same one share a rollout.
+    pub batch: StateVersion,
     /// The nodes that were asked to run a system.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<Name, BaseNode>,
@@ -117,6 +119,7 @@ impl BaseRecord {
             previous: None,
             rollout: Rollout::start(None, to, first_phase(base), at),
             basis: version,
+            batch: version,
             nodes: BTreeMap::new(),
             past: VecDeque::new(),
         }
@@ -147,7 +150,12 @@ impl BaseRecord {
                 self.rollout.state,
                 RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack
             );
-        let starts = if has_failed { before != Some(base) } else { self.rollout.to != to || self.target != *system };
+        let is_retried = before.is_none() && self.nodes.values().any(|node| node.held);
+        let starts = if has_failed {
+            before != Some(base)
+        } else {
+            self.rollout.to != to || self.target != *system || is_retried
+        };
         if !starts {
             return false;
         }

@@ -167,6 +167,7 @@ impl State {
                 self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
             }
             Command::System { at, node, entry } => Ok(self.system(at, &node, entry)),
+            Command::Closure { root, closure } => Ok(self.publish_closure(root, closure)),
             Command::Job { at, job, step } => self.job(version, at, &job, step),
             Command::Rebalance { at, step } => self.rebalance(at, step),
             Command::Release { at, replica, node, reason } => self.release_holder(at, &replica, &node, &reason),

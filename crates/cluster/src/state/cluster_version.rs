@@ -42,6 +42,7 @@ impl Command {
             | Self::Clocks { .. }
             | Self::Base { .. }
             | Self::System { .. }
+            | Self::Closure { .. }
             | Self::Job { .. }
             | Self::Rebalance { .. }
             | Self::Release { .. }

@@ -235,6 +235,13 @@ pub enum Command {
         /// The system and the outcome.
         entry: SystemEntry,
     },
+    /// Adds a closure to the cluster's cache, and drops those that are no longer needed.
+    Closure {
+        /// Its first path.
+        root: icefield_spec::StorePath,
+        /// Its entry.
+        closure: super::CachedClosure,
+    },
     /// Takes a step of a job.
     Job {
         /// The time.

@@ -15,6 +15,7 @@ mod base_record;
 mod base_step;
 mod carry_out;
 mod clocks;
+mod closures;
 mod cluster_version;
 mod command;
 mod evacuation;
@@ -75,6 +76,7 @@ pub use autoscale::ReplicaChange;
 pub use base_record::{BaseNode, BaseRecord, SwitchProgress};
 pub use base_step::BaseStep;
 pub use clocks::ClockGrade;
+pub use closures::CachedClosure;
 pub use cluster_version::UnsupportedVersion;
 pub use command::{Applied, Command, RebalanceStep, RolloutStep};
 pub use evacuation::Evacuation;
@@ -173,6 +175,9 @@ pub struct State {
     /// The systems that each node was asked to run, with their outcomes, newest last.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub systems: BTreeMap<Name, VecDeque<SystemEntry>>,
+    /// The closures in the cluster's cache, by their first paths.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub closures: OrdMap<icefield_spec::StorePath, CachedClosure>,
     /// The record of each job.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<ServiceName, JobRecord>,

@@ -8,20 +8,29 @@ use super::State;
 
 impl State {
     /// Returns the packages that a node may need: those of the spec in force, of kept specs, and of the revisions that services and
-    /// jobs can go back to. The objects of repositories are packages, too.
+    /// jobs can go back to. The objects of repositories and the manifests of closures are packages, too.
     pub fn packages(&self) -> BTreeSet<&StorePath> {
         let packs = self.repositories.values().flat_map(|repository| &repository.packs).map(|pack| &pack.path);
-        self.used_packages().map(|(_, path)| path).chain(packs).collect()
+        self.used_packages()
+            .map(|(_, path)| path)
+            .chain(packs)
+            .chain(self.closures.values().map(|closure| &closure.manifest))
+            .collect()
     }
 
     /// Returns the packages of current and kept revisions, each with the service or job that uses it. Some occur several times.
     pub fn used_packages(&self) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
+        self.kept_units().flat_map(packages)
+    }
+
+    /// Returns the units of current and kept revisions, each with its service or job.
+    pub fn kept_units(&self) -> impl Iterator<Item = (&ServiceName, &Unit)> {
         let specs = self.spec.as_deref().into_iter().chain(self.kept_specs.specs()).chain(self.releases.specs());
         let services = self.services.iter().map(|(name, record)| (name, &record.units));
         let jobs = self.jobs.iter().map(|(name, record)| (name, &record.units));
         let past =
             services.chain(jobs).flat_map(|(name, units)| units.values().map(move |planned| (name, &*planned.unit)));
-        specs.flat_map(units).chain(past).flat_map(packages)
+        specs.flat_map(Spec::units).chain(past)
     }
 }
 
@@ -32,12 +41,7 @@ pub fn packages_of(spec: &Spec) -> BTreeSet<&StorePath> {
 
 /// Returns the packages of a spec, each with the service or job that uses it.
 pub fn package_uses(spec: &Spec) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
-    units(spec).flat_map(packages)
-}
-
-fn units(spec: &Spec) -> impl Iterator<Item = (&ServiceName, &Unit)> {
-    let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
-    services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)))
+    spec.units().flat_map(packages)
 }
 
 fn packages<'a>((name, unit): (&'a ServiceName, &'a Unit)) -> impl Iterator<Item = (&'a ServiceName, &'a StorePath)> {

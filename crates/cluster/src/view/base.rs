@@ -1,46 +1,63 @@
-use icefield_api::{BaseHistory, BaseStatus, NodeHistory, RolloutState, RolloutStatus, SCHEMA};
+use icefield_api::{BaseHistory, BaseStatus, NodeHistory, RolloutPhase, RolloutState, RolloutStatus, SCHEMA};
 use icefield_spec::Name;
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{BaseView, NodeProgress, base_waits_for};
+use crate::reconcile::{BaseView, NodeProgress, base_views, base_waits_for};
 use crate::state::BaseRecord;
 
 /// Returns the status of every base that has a system, by name.
 pub(super) fn bases(state: &State, seen: &Observations) -> Vec<BaseStatus> {
-    state.bases.keys().filter_map(|name| base_status(state, seen, name)).collect()
+    base_views(state, seen, seen.since()).iter().map(status).collect()
 }
 
 /// Returns how many nodes of the base `name` run its system, and how its rollout goes; `None` if there is no such base.
 pub fn base_status(state: &State, seen: &Observations, name: &Name) -> Option<BaseStatus> {
-    let (name, base) = state.spec.as_deref()?.bases.get_key_value(name)?;
-    let record = state.bases.get(name)?;
-    let view = BaseView::new(state, seen, name, base, record, seen.since());
+    bases(state, seen).into_iter().find(|base| base.name == *name)
+}
+
+fn status(view: &BaseView<'_>) -> BaseStatus {
+    let BaseView { name, record, .. } = *view;
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    Some(BaseStatus {
+    BaseStatus {
         name: name.clone(),
         system: record.target.clone(),
         desired: number(view.able()),
         updated: number(view.count(NodeProgress::Through)),
         unable: number(view.count(NodeProgress::Unable)),
-        rollout: rollout(&view, record),
-    })
+        pending: number(view.pending()),
+        held: number(view.left_behind().count()),
+        rollout: rollout(view, record),
+    }
 }
 
 fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
     let rollout = &record.rollout;
     let unable = view.count(NodeProgress::Unable);
+    let held = view.left_behind().count();
     let message = match rollout.state {
         RolloutState::Progressing => base_waits_for(view).unwrap_or_default(),
-        RolloutState::Done if unable > 0 => format!("passed over {unable} whose agents activate no systems"),
+        RolloutState::Done if unable > 0 => {
+            format!("{unable} of its nodes cannot switch systems, because their agents lack --system-profile")
+        }
+        RolloutState::Done if held > 0 => {
+            let first: Vec<String> =
+                view.left_behind().take(3).map(|(node, reason)| format!("{node} {reason}")).collect();
+            format!("{held} of its nodes keep another system: {}", first.join(", "))
+        }
+        RolloutState::Done if view.able() == 0 && view.pending() > 0 => "none of its nodes has joined".into(),
         _ => rollout.message.clone(),
     };
+    let is_waiting = view.stopped_by().is_some()
+        && view.count(NodeProgress::UnderWay) == 0
+        && rollout.paused.is_none()
+        && rollout.phase != RolloutPhase::Held;
     RolloutStatus {
         from: rollout.from,
         to: rollout.to,
         state: rollout.state,
         message,
-        phase: rollout.is_under_way().then_some(rollout.phase),
+        phase: rollout.is_under_way().then_some(if is_waiting { RolloutPhase::Waiting } else { rollout.phase }),
         restarted: None,
         paused: rollout.paused.is_some(),
         since: rollout.paused.or(rollout.ended).unwrap_or(rollout.stepped),

@@ -48,7 +48,7 @@ pub(super) fn recorded_conditions(
         all.extend(failed_rollout("service", service.name.as_str(), rollout.state, &rollout.message));
     }
     for base in &status.bases {
-        all.extend(failed_rollout("base", base.name.as_str(), base.rollout.state, &base.rollout.message));
+        all.extend(failed_rollout("base", base.name.as_str(), base.outcome(), &base.rollout.message));
     }
     all.extend(state.spec.iter().flat_map(|spec| dangling_references(spec)));
     all.extend(status.jobs.iter().filter_map(failed_job));

@@ -1,6 +1,7 @@
 //! Tests of the servers' decisions against a small model of a cluster: agents and processes are plain values, and time is virtual.
 
 mod agent;
+mod base_fleet;
 mod bases;
 mod blue_green;
 mod churn;

@@ -171,7 +171,12 @@ let
         guest = mkOption {
           type = types.listOf types.raw;
           default = [ ];
-          description = "The modules of the guest, for the kind microvm.";
+          description = "The modules of the guest, for the kinds microvm and nixos.";
+        };
+        publish = mkOption {
+          type = types.attrsOf types.port;
+          default = { };
+          description = "The numbers that ports have inside, by name, for the kind nixos.";
         };
         uses = mkOption {
           type = types.attrsOf types.path;
@@ -282,7 +287,7 @@ let
             let
               ports = map (port: {
                 name = "PORT_" + inCapitals port;
-                value = toString config.ports.${port};
+                value = toString (config.ports // service.publish).${port};
               }) (builtins.attrNames config.ports);
               volumes = map (volume: {
                 name = "VOLUME_" + inCapitals volume;
@@ -304,7 +309,8 @@ let
                 ICEFIELD_SERVICE = lib.removePrefix "${toString service.namespace}." service.name;
                 ICEFIELD_INDEX = name;
                 ICEFIELD_NODE = cfg.node;
-                ICEFIELD_ADDRESS = cfg.address;
+                # NixOS resolves its own host name to a loopback address, and a container does not have the node's.
+                ICEFIELD_ADDRESS = if cfg.address == cfg.node || service.kind == "nixos" then "0.0.0.0" else cfg.address;
                 ICEFIELD_REVISION = service.revision;
                 ICEFIELD_ENDPOINTS =
                   endpointsFolder + lib.optionalString (service.namespace != null) "/${service.namespace}";
@@ -466,24 +472,26 @@ let
         wantedBy = lib.optional (!isJob || !isTimed) "multi-user.target";
         wants = [ "network-online.target" ];
         after = [ "network-online.target" ];
-        startLimitIntervalSec =
-          if isJob then
-            service.job.deadline
-          else if isLimited then
-            restart.interval
-          else
-            0;
         # A job that has no times runs once for each revision.
-        unitConfig = lib.optionalAttrs (service.mounts != { }) {
+        unitConfig = {
+          StartLimitIntervalSec = 0;
+        }
+        // lib.optionalAttrs (service.mounts != { }) {
           RequiresMountsFor = map (volume: "/var/lib/${volumesFolder service index}/${volume}") (
             builtins.attrNames service.mounts
           );
         }
         // lib.optionalAttrs isJob (
-          { StartLimitBurst = service.job.retries + 1; }
+          {
+            StartLimitBurst = service.job.retries + 1;
+            StartLimitIntervalSec = service.job.deadline;
+          }
           // lib.optionalAttrs (!isTimed) { ConditionPathExists = "!/var/lib/${done service}"; }
         )
-        // lib.optionalAttrs isLimited { StartLimitBurst = restart.attempts + 1; };
+        // lib.optionalAttrs isLimited {
+          StartLimitBurst = restart.attempts + 1;
+          StartLimitIntervalSec = restart.interval;
+        };
         # The programs of the service's own package, then those of the node, as a login has them.
         path = lib.optional (service.package != null) service.package ++ [
           "/run/wrappers"

@@ -38,7 +38,8 @@ let
 
       microvm = {
         vcpu = lib.max 1 ((service.cpu + 999) / 1000);
-        mem = lib.max 1 (service.memory / 1048576);
+        # QEMU's microvm hangs with exactly 2 GiB.
+        mem = if service.memory / 1048576 == 2048 then 2047 else lib.max 1 (service.memory / 1048576);
         interfaces = [
           {
             type = "user";

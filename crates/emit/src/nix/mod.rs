@@ -4,6 +4,7 @@
 //! flake.nix              nixosConfigurations.<node> for each file in nodes/
 //! icefield.nix           the options under `icefield`, and the conversion of replicas to systemd units
 //! microvm.nix            the same for virtual machines, if there are any
+//! containers.nix         the same for NixOS containers, if there are any
 //! bases/<base>.nix       the configuration that nodes share
 //! bases/<base>.time.nix  the programs that keep their time
 //! flows/<node>.nix       the gates and VLANs of a node's time-sensitive flows
@@ -37,6 +38,7 @@ use icefield_spec::{Base, Name, Run};
 use icefield_tsn::NodeSetup;
 
 use self::flake::Inputs;
+pub use self::modules::{MODULE_SOURCES, files as module_files};
 use crate::fleet::{Fleet, json};
 use crate::replica::Replica;
 use crate::target_writer::TargetWriter;
@@ -62,20 +64,16 @@ impl TargetWriter for Nix<'_> {
         if self.inputs.microvm {
             files.push(File::new("microvm.nix", marked(cluster, include_str!("microvm.nix"))));
         }
+        if self.fleet.services.values().any(|service| matches!(service.unit.run, Run::Nixos(_))) {
+            files.push(File::new("containers.nix", marked(cluster, include_str!("containers.nix"))));
+        }
         for (name, base) in &self.fleet.spec.bases {
             files.extend(base_files(cluster, name, base)?);
         }
         for service in self.fleet.services.values() {
             let text = service::text(cluster, service, &self.inputs)?;
             files.push(File::new(format!("services/{}.nix", service.key), text));
-            let modules = match &service.unit.run {
-                Run::Nixos { modules, .. } => Some(modules),
-                Run::Microvm(machine) => Some(&machine.modules),
-                _ => None,
-            };
-            if let Some(modules) = modules {
-                files.extend(modules::files(&format!("services/{}", service.key), modules));
-            }
+            files.extend(modules::files(&format!("services/{}", service.key), service.unit.run.modules()));
         }
         files.extend(self.fleet.endpoint_files());
         for file in &files {

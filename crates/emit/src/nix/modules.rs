@@ -6,10 +6,25 @@ use icefield_spec::NixModule;
 
 use crate::File;
 
+/// The directory, among the modules of a base or a service, that mirrors the declaration's directory.
+pub const MODULE_SOURCES: &str = "source";
+
+/// Returns the module's own path, unless that leaves its directory or is no path literal of Nix.
+fn source_path(module: &NixModule) -> Option<&str> {
+    let is_plain = |part: &str| {
+        !matches!(part, "" | "." | "..")
+            && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte))
+    };
+    module.path.as_deref().filter(|path| path.split('/').all(is_plain))
+}
+
 /// Returns a file name for each module: the module's own name as far as it is valid, and unique.
 pub(super) fn file_names(modules: &[NixModule]) -> Vec<String> {
     let mut taken = BTreeSet::new();
     let name = |module: &NixModule| {
+        if let Some(path) = source_path(module) {
+            return format!("{MODULE_SOURCES}/{path}");
+        }
         let stem = stem(&module.name);
         let mut name = format!("{stem}.nix");
         let mut number = 2;
@@ -23,7 +38,7 @@ pub(super) fn file_names(modules: &[NixModule]) -> Vec<String> {
 }
 
 /// Returns the modules as files in `folder`.
-pub(super) fn files(folder: &str, modules: &[NixModule]) -> Vec<File> {
+pub fn files(folder: &str, modules: &[NixModule]) -> Vec<File> {
     let names = file_names(modules);
     modules
         .iter()
@@ -48,7 +63,10 @@ mod tests {
     #[test]
     fn names_are_safe_and_none_is_taken_twice() {
         let modules = |names: &[&str]| {
-            names.iter().map(|name| NixModule { name: (*name).into(), text: "{ }".into() }).collect::<Vec<_>>()
+            names
+                .iter()
+                .map(|name| NixModule { name: (*name).into(), text: "{ }".into(), path: None })
+                .collect::<Vec<_>>()
         };
         let names = file_names(&modules(&["base.nix", "lib/base.nix", "../../etc", "${x}.nix", "", "..", "BASE.nix"]));
         let expected = ["base.nix", "base-2.nix", "etc.nix", "x-.nix", "module.nix", "module-2.nix", "BASE-3.nix"];

@@ -56,18 +56,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     if let Some(package) = package {
         let _ = writeln!(out, "    package = {};", inputs.package(&package));
     }
-    match &unit.run {
-        Run::Container(container) => {
-            out.push_str("    image = ");
-            text::string(&mut out, &sandbox::image(container));
-            out.push_str(";\n");
-            for (volume, path) in sandbox::mounted_volumes(unit) {
-                let _ = writeln!(out, "    volumePaths.{} = \"{volume}\";", super::nix_string(path));
-            }
-        }
-        Run::Microvm(machine) => list(&mut out, 4, "guest", module_paths(service, &machine.modules)),
-        _ => {}
-    }
+    sandbox_options(&mut out, service);
     let wrong = |place: &str, source| EmitError::Reference {
         service: service.service.clone(),
         place: place.to_owned(),
@@ -96,6 +85,29 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     Ok(out)
 }
 
+/// Writes the options that only containers and virtual machines have.
+fn sandbox_options(out: &mut String, service: &ServiceRevision<'_>) {
+    let unit = service.unit;
+    match &unit.run {
+        Run::Container(container) => {
+            out.push_str("    image = ");
+            text::string(out, &sandbox::image(container));
+            out.push_str(";\n");
+            for (volume, path) in sandbox::mounted_volumes(unit) {
+                let _ = writeln!(out, "    volumePaths.{} = \"{volume}\";", super::nix_string(path));
+            }
+        }
+        Run::Microvm(machine) => list(out, 4, "guest", module_paths(service, &machine.modules)),
+        Run::Nixos(system) => {
+            list(out, 4, "guest", module_paths(service, &system.modules));
+            for (port, number) in &system.publish {
+                let _ = writeln!(out, "    publish.\"{port}\" = {number};");
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Writes everything before the service's options: comments, the module's arguments and its imports.
 fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Package<'_>>) {
     let unit = service.unit;
@@ -119,12 +131,9 @@ fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Packag
         None => "{ ... }:\n{\n",
     });
     match &unit.run {
-        Run::Nixos { modules, .. } => list(out, 2, "imports", module_paths(service, modules)),
+        Run::Nixos(_) => out.push_str("  imports = [ ../containers.nix ];\n\n"),
         Run::Microvm { .. } => out.push_str("  imports = [ ../microvm.nix ];\n\n"),
         _ => {}
-    }
-    if matches!(unit.run, Run::Nixos { .. }) {
-        out.push('\n');
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Systemd<'a> {
 impl<'a> Systemd<'a> {
     pub(crate) fn new(fleet: Fleet<'a>) -> Result<Self, EmitError> {
         for service in fleet.services.values() {
-            if let Run::Nixos { .. } | Run::Microvm { .. } = service.unit.run {
+            if let Run::Nixos(_) | Run::Microvm { .. } = service.unit.run {
                 return Err(EmitError::Unsupported {
                     service: service.service.clone(),
                     kind: service.unit.run.kind(),

@@ -154,12 +154,12 @@ fn files_that_cannot_be_known_and_secrets_that_nothing_could_be_given() {
     assert_snapshot!(of_web(Target::Systemd, template("{{ endpoints.api.grpc | first }}"), None), @r#"the file "app.toml" of service web contains endpoints of api, which change while it runs, but the target systemd cannot update files; have the program read api.json in $ICEFIELD_ENDPOINTS (uses = ["api"]), or ask DNS"#);
     assert_snapshot!(of_web(Target::Nix, template("{{ secrets.key }}"), None), @r#"the file "app.toml" of service web is a template with the secret key in it, but the written files never contain secrets; give the program the secret as a file of its own (content = secret("key"))"#);
     let secret = FileContent::Secret { secret: name("key") };
-    assert_snapshot!(of_web(Target::Nix, secret, Some(Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: Closures::new() })), @r#"service web of the kind nixos cannot be given the file "app.toml": write it into its modules"#);
+    assert_snapshot!(of_web(Target::Nix, secret, Some(Run::Nixos(Box::default()))), @r#"service web of the kind nixos cannot be given the file "app.toml": write it into its modules"#);
     let text = FileContent::Text { text: "x".into() };
     assert_snapshot!(of_web(Target::Nix, text, Some(Run::Microvm(Box::default()))), @r#"service web of the kind microvm cannot be given the file "app.toml": write it into its modules"#);
     let secret = refused(Target::Nix, |spec| {
         let unit = &mut spec.services.get_mut("web").expect("it is declared").unit;
-        unit.run = Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: Closures::new() };
+        unit.run = Run::Nixos(Box::default());
         unit.secret_env.insert("KEY".into(), name("key"));
     });
     assert_snapshot!(secret, @"service web of the kind nixos has secrets in env, but only programs and containers can have secret variables");

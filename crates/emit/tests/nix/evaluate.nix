@@ -27,6 +27,7 @@ let
     modules = [
       module
       { virtualisation.podman.package = package "podman"; }
+      { system.stateVersion = "26.05"; }
     ];
     arguments = { inherit pkgs inputs; };
   };
@@ -42,6 +43,7 @@ let
       nixos = {
         options = {
           environment.systemPackages = list;
+          systemd.mounts = list;
           networking.firewall.allowedTCPPorts = list;
           systemd.services = mkOption {
             type = types.attrsOf (
@@ -54,6 +56,7 @@ let
         };
         config = {
           _module.args.pkgs = pkgs;
+          system.stateVersion = "26.05";
           _module.freeformType = types.lazyAttrsOf types.anything;
           virtualisation.podman.package = package "podman";
         };

@@ -187,7 +187,8 @@ let
         let
           sets = settle definitions;
           declared = namesOf options;
-          undeclared = filter (name: !(elem name declared)) (definedIn sets);
+          # The values at the top may depend on `config`, so its names must not depend on them.
+          undeclared = filter (name: !(elem name declared)) (if path == [ ] then namesOf sets else definedIn sets);
           one = name: {
             inherit name;
             value =

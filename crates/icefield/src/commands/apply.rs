@@ -5,6 +5,7 @@ use clap::Args;
 use console::Term;
 use icefield_api::PlannedScale;
 use icefield_client::Client;
+use icefield_nix::Nix;
 use icefield_spec::{Millis, Revision, Spec};
 
 use crate::args::ClusterArgs;
@@ -18,6 +19,7 @@ use crate::progress::{Progress, progress};
 use crate::render::LiveText;
 use crate::saved_plan::SavedPlan;
 use crate::status_follower::StatusFollower;
+use crate::system_changes::system_changes;
 use crate::wanted::WantedArgs;
 use crate::{connect, output, packages, render};
 
@@ -87,6 +89,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             None => client.plan(&request).await?,
         };
         output::print(&render::plan(&report))?;
+        output::print(&render::system_changes(&system_changes(&client, &request.spec, &arguments.build).await?))?;
         if let Some(selection) = selection {
             selection.check_basis(&report)?;
             selection.explain();
@@ -96,7 +99,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         let ends_scale = report.scaled.iter().any(PlannedScale::ends);
         if report.changes.is_empty() && report.unplaced.is_empty() && !ends_scale {
             // After a restore from a backup, the servers lack the files of programs.
-            send_packages(&client, &request.spec).await?;
+            send_packages(&client, &request.spec, &arguments.build).await?;
             return unchanged(&client, scope, arguments).await;
         }
         if !report.unplaced.is_empty() && !arguments.allow_unplaced {
@@ -115,7 +118,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         if let Some(expect) = request.expect.as_mut().filter(|_| arguments.yes && !is_saved) {
             expect.plan = None;
         }
-        send_packages(&client, &request.spec).await?;
+        send_packages(&client, &request.spec, &arguments.build).await?;
         let parent = std::env::var(icefield_api::TraceParent::VARIABLE).ok().and_then(|text| text.parse().ok());
         let applied = client.apply_within(&request, parent).await?;
         applied.trace.iter().try_for_each(|trace| output::line(&format!("trace {trace}")))?;
@@ -127,9 +130,17 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     })
 }
 
-/// Sends the files of programs to the cluster, which a spec must find there.
-pub(crate) async fn send_packages(client: &Client, spec: &Spec) -> Result<(), CommandError> {
-    Ok(packages::send(client, spec, |line| output::print_to_stderr(&format!("{line}\n"))).await?)
+/// Sends the files of programs and the Nix closures to the cluster, which a spec must find there.
+pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArguments) -> Result<(), CommandError> {
+    let report = |line: &str| output::print_to_stderr(&format!("{line}\n"));
+    packages::send(client, spec, report).await?;
+    // A development cluster shares this machine's store.
+    if build.cache.is_some() || connect::is_development(client) || packages::closures_of(spec).is_empty() {
+        return Ok(());
+    }
+    // Without Nix, the spec was built elsewhere.
+    let Ok(nix) = Nix::find(build.nix.config()) else { return Ok(()) };
+    packages::publish(client, (&nix, &packages::open()?), spec, &report).await
 }
 
 /// Follows until the cluster is as declared or the user presses Ctrl-C.

@@ -17,8 +17,8 @@ use crate::source::Source;
 
 /// Builds with Nix what a file needs, once for all nodes
 ///
-/// It builds every base, service and job. Nothing is evaluated again if it was built from the same input before. `apply`, `plan`
-/// and `dev` build services by themselves. This command builds bases too, and makes the results available to others: in a
+/// It builds every base, service and job. Nothing is evaluated again if it was built from the same input before. `apply` and `plan`
+/// build by themselves. This command needs no cluster, and makes the results available to others: in a
 /// cache, or as a spec with all store paths (--out), which needs no further builds.
 #[derive(Debug, Args)]
 pub(crate) struct BuildArgs {
@@ -29,6 +29,9 @@ pub(crate) struct BuildArgs {
     /// Leave out bases
     #[arg(long)]
     no_bases: bool,
+    /// Only evaluate, and print the derivations
+    #[arg(long, conflicts_with = "out")]
+    dry_run: bool,
     /// Write the spec to a file, with the store paths of the results; `icefield apply SPEC` then builds nothing
     #[arg(long, value_name = "SPEC")]
     out: Option<PathBuf>,
@@ -55,8 +58,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, Co
     let mut spec = source.load()?.spec;
     let scope = Scope { folder: source.folder(), bases: !arguments.no_bases };
     let view = BuildView::new(arguments.build.logs);
-    let Builds { built, known, .. } =
-        arguments.build.on(&arguments.builders, cluster)?.build(&mut spec, &scope, &view)?;
+    let mut build = arguments.build.on(&arguments.builders, cluster)?;
+    build.evaluate_only = arguments.dry_run;
+    let Builds { built, known, .. } = build.build(&mut spec, &scope, &view)?;
     if let Some(path) = &arguments.out {
         let text = format!("{}\n", serde_json::to_string_pretty(&spec).expect("a spec can be written as JSON"));
         std::fs::write(path, text)
@@ -73,11 +77,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, Co
         let path = &one.path;
         let paths = count(one.closure.paths.len() as u64, "path");
         let size = size(one.closure.size());
-        output::line(&format!("{kind} {name} ({}): {path}, {paths} with {size}", one.system))?;
+        let closure = if arguments.dry_run { String::new() } else { format!(", {paths} with {size}") };
+        output::line(&format!("{kind} {name} ({}): {path}{closure}", one.system))?;
     }
     let done = style("✓").green();
     output::line(&match built.len() {
         0 => "nothing is to be built".to_owned(),
+        _ if arguments.dry_run => format!("{done} {evaluated} evaluated"),
         _ => format!("{done} {evaluated} built, {known} as before"),
     })?;
     Ok(0)

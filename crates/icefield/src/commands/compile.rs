@@ -6,13 +6,14 @@ use std::time::Instant;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
-use icefield_emit::{Emitter, EnvoyGateway, File, Target};
+use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
 use icefield_infra::{Infrastructure, Layout};
 use icefield_machine::install::AGENT_PORT;
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
+use icefield_nix::{LockFile, neighbours};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
-use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, ServiceName, Spec};
+use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
 use crate::args::SourceArgs;
 use crate::artefacts::Artefacts;
@@ -178,7 +179,12 @@ fn write_nodes(
     let emitter =
         Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?.with_schedule(schedule);
     let mut artefacts = Artefacts::open(&arguments.out)?;
-    artefacts.write(emitter.shared().map_err(inexpressible)?)?;
+    let mut shared = emitter.shared().map_err(inexpressible)?;
+    if target == Target::Nix {
+        complete_flake(&spec, Source::find(&arguments.source)?.folder(), &mut shared, &mut artefacts)?;
+        warn_of_gaps(&spec);
+    }
+    artefacts.write(shared)?;
     for (name, pool) in infrastructure.kubernetes.iter().filter(|_| target == Target::Nix) {
         let file = |module: NixModule| File { path: format!("kubernetes/{name}/{}", module.name), text: module.text };
         artefacts.write(pool.modules().into_iter().map(file).collect())?;
@@ -217,6 +223,51 @@ fn write_nodes(
         arguments.out.display(),
         start.elapsed().as_secs_f64(),
     ))
+}
+
+/// Pins the inputs of the flake among `files`, and copies what its modules refer to from the declaration's `directory`.
+fn complete_flake(
+    spec: &Spec,
+    directory: &Path,
+    files: &mut [File],
+    artefacts: &mut Artefacts,
+) -> Result<(), CommandError> {
+    let failed = |error| CommandError::caused_by("cannot compile", &error);
+    if let Some(flake) = files.iter_mut().find(|file| file.path == "flake.nix") {
+        for (url, locked) in LockFile::read(directory).map_err(failed)?.flakes {
+            flake.text = flake.text.replace(&nix_string(&url), &nix_string(&locked));
+        }
+    }
+    let bases = spec.bases.iter().map(|(name, base)| (format!("bases/{name}"), &*base.modules));
+    let services = spec.units().map(|(name, unit)| (format!("services/{}", name.file_name()), unit.run.modules()));
+    for (destination, modules) in bases.chain(services).filter(|(_, modules)| !modules.is_empty()) {
+        for (path, source) in neighbours(directory, modules, &destination).map_err(failed)? {
+            artefacts.copy(&source, &path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Says what the NixOS systems still need from the user.
+fn warn_of_gaps(spec: &Spec) {
+    let may_have_hardware = |name: &Name| {
+        spec.bases.get(name).is_some_and(|base| {
+            base.flake.is_some()
+                || !base.modules.is_empty()
+                || base.nixos.keys().any(|key| key.starts_with("fileSystems"))
+        })
+    };
+    if let Some(node) = spec.fleet().find(|node| !node.machine.base.as_ref().is_some_and(may_have_hardware)) {
+        warn(&format!(
+            "{} cannot be built without a root file system and a boot loader: give its base a hardware module",
+            node.name
+        ));
+    }
+    if let Some((name, _)) = spec.units().find(|(_, unit)| matches!(unit.run, Run::Exec { .. })) {
+        warn(&format!(
+            "exec() services such as {name} need their programs and files from the base; nix() brings its own"
+        ));
+    }
 }
 
 fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {

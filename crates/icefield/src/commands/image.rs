@@ -9,7 +9,7 @@ use crate::builders::BuildersArgs;
 use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
-use crate::pool_image::{ImageOptions, ImageOrigin, PoolImage};
+use crate::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
 use crate::source::{Evaluated, Source};
 
 /// Builds the image that all machines of a pool boot
@@ -31,8 +31,12 @@ enum ImageCommand {
         #[command(flatten)]
         source: SourceArgs,
         /// The format: a disk for QEMU, for metal or for a cloud, or a kernel and an initrd for machines that boot by network
-        #[arg(long, default_value = "qcow2", value_parser = PossibleValuesParser::new(Format::ALL.map(|format| format.name)).map(format))]
-        format: Format,
+        /// [default: the `image` of the pool's base, or else qcow2]
+        #[arg(long, value_parser = PossibleValuesParser::new(Format::ALL.map(|format| format.name)).map(format))]
+        format: Option<Format>,
+        /// Only evaluate a NixOS image, and print its derivation
+        #[arg(long, conflicts_with = "json")]
+        dry_run: bool,
         #[command(flatten)]
         json: JsonArgs,
         #[command(flatten)]
@@ -53,13 +57,19 @@ struct ImageJson<'a> {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, CommandError> {
-    let ImageCommand::Build { pool, source, format, json, options, builders } = &arguments.command;
+    let ImageCommand::Build { pool, source, format: chosen, dry_run, json, options, builders } = &arguments.command;
     let source = Source::find(source)?;
     let mut options = options.clone();
     options.build = options.build.on(builders, cluster)?;
     let Evaluated { spec, infrastructure, .. } = source.load()?;
     let spec = infrastructure.image_spec(&spec, pool).unwrap_or(spec);
-    let image = options.get(&spec, source.folder(), pool, *format)?;
+    let declared = find_pool(&spec, pool)?.machine.base.as_ref().and_then(|base| spec.bases.get(base)?.image.clone());
+    let format = chosen.or_else(|| declared.map(format)).unwrap_or(Format::QCOW2);
+    options.build.evaluate_only = *dry_run;
+    let image = options.get(&spec, source.folder(), pool, format)?;
+    if *dry_run {
+        return output::line(&image.folder.to_string_lossy()).map(|()| 0);
+    }
     let files = format.disk.map_or_else(|| vec!["kernel", "initrd", "cmdline"], |disk| vec![disk]);
     if json.json {
         output::json(&ImageJson { schema: 1, image: &image, files: &files })?;

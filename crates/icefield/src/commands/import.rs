@@ -18,11 +18,11 @@ use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 /// Writes a file for Compose, Kubernetes or a flake's machines
 ///
 /// The services of a Compose file and the workloads of Kubernetes become services and jobs, with a note on everything that is left out. Each of a flake's
-/// `nixosConfigurations` becomes a node with a base of its own, which is that configuration: `icefield build` and
-/// `apply` then bring the machine to the same system as `nixos-rebuild --flake`.
+/// `nixosConfigurations`, and each node of a Colmena hive, becomes a node with a base of its own: `icefield apply` then deploys
+/// that configuration, with the agent added.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Compose file, manifests of Kubernetes (- for standard input), a folder with those or with a flake, or a flake
+    /// A Compose file, manifests of Kubernetes (- for standard input), a folder with those or with a flake, a hive.nix, or a flake
     /// reference like github:me/infra
     #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
@@ -72,7 +72,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let nix = Nix::find(arguments.nix.config()).map_err(failed)?;
     let names = nix.configuration_names(&flake).map_err(failed)?;
     if names.is_empty() {
-        return Err(CommandError::new(format!("{flake} has no nixosConfigurations")));
+        return Err(CommandError::new(format!("{flake} has no nixosConfigurations and no Colmena hive")));
     }
     let mut configurations = BTreeMap::new();
     let mut failures = BTreeMap::new();
@@ -87,7 +87,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
         }
     }
     let found = configurations.len();
-    let cluster = arguments.cluster.clone().or_else(|| name_of(last_part(&flake)));
+    let cluster = arguments.cluster.clone().or_else(|| name_of(last_part(flake.trim_end_matches("hive.nix"))));
     let imported = Imported {
         cluster: cluster.ok_or_else(|| CommandError::new("the cluster needs a name").hint("--cluster NAME"))?,
         flake: named(&arguments.flake, folder.as_deref(), out)?,
@@ -135,7 +135,14 @@ fn folder(flake: &str) -> Result<Option<PathBuf>, CommandError> {
     if flake.contains(':') && !(flake.starts_with("path:") || path.starts_with(['.', '/'])) {
         return Ok(None);
     }
-    let found = std::fs::canonicalize(path);
+    let found = std::fs::canonicalize(path).map(|mut found| {
+        if found.ends_with("flake.nix") {
+            found.pop();
+        } else if !found.join("flake.nix").exists() && found.join("hive.nix").exists() {
+            found.push("hive.nix");
+        }
+        found
+    });
     Ok(Some(found.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))?))
 }
 

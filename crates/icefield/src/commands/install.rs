@@ -23,11 +23,11 @@ use crate::{connect, output};
 /// The time for which the token of a machine is valid. It is used at once.
 const TOKEN_VALIDITY: Millis = Millis::new(600_000);
 
-/// Sets up an ordinary Linux machine as a node, or also as a server
+/// Sets up a Linux or NixOS machine as a node, or also as a server
 ///
 /// It shows what it will do, asks, copies this program to /usr/local/bin, writes units for systemd, and starts them. The machine
 /// joins the cluster that you are logged in to, or forms a new one. The command can be repeated. It needs root, or sudo without
-/// a password.
+/// a password. On NixOS, the units of the node's base take over at the first `icefield apply`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InstallArgs {
     /// The machine, if it is not this one
@@ -189,13 +189,12 @@ impl InstallArgs {
     /// Decides what the machine is to run, and refuses what would harm it.
     fn installation(&self, cluster: &ClusterArgs, survey: &Survey, place: &str) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
-            return Err(CommandError::new(format!("{place} runs no systemd whose units can be written"))
-                .hint("on NixOS, use the module services.icefield"));
+            return Err(CommandError::new(format!("{place} does not run systemd")));
         }
         let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
         if known.iter().any(|name| name.is_empty()) {
             return Err(CommandError::new(format!(
-                "{place} has joined a cluster in another way, from an image or by hand"
+                "{place} has joined a cluster in another way, from an image, by its NixOS configuration or by hand"
             ))
             .hint("`icefield upgrade` replaces its program; docs/install.md shows how to remove it"));
         }
@@ -235,6 +234,7 @@ impl InstallArgs {
             address,
             server,
             git: self.git,
+            is_nixos: survey.is_nixos,
             agent: !self.no_agent,
             rejoins: !self.no_agent
                 && survey.node.is_some()
@@ -287,7 +287,7 @@ impl InstallArgs {
             CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
                 .hint("--address names one")
         })?;
-        if !self.no_agent && is_public(address) && !survey.has_nft {
+        if !self.no_agent && is_public(address) && !survey.has_nft && !survey.is_nixos {
             return Err(CommandError::new(format!(
                 "{address} is public, and {place} has no nftables to protect its replicas"
             ))

@@ -30,6 +30,7 @@ pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod join_token;
 pub(crate) mod kpi;
+pub(crate) mod lock;
 pub(crate) mod login;
 pub(crate) mod logs;
 pub(crate) mod machine;

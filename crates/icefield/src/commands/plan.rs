@@ -16,6 +16,7 @@ use crate::followed::Followed;
 use crate::platform::{Delegation, Intent};
 use crate::saved_plan::SavedPlan;
 use crate::source::{Evaluated, Source};
+use crate::system_changes::{SystemChange, system_changes};
 use crate::wanted::{Wanted, WantedArgs};
 use crate::{connect, output, render};
 
@@ -52,6 +53,8 @@ struct PlanWithSchedule<'a> {
     report: &'a PlanReport,
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule: Option<&'a Schedule>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    systems: Vec<SystemChange>,
 }
 
 impl PlanArgs {
@@ -70,6 +73,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
     };
     let offline = client.is_none();
     let (mut failure, mut selection) = (None, None);
+    let mut systems = Vec::new();
     let (report, schedule) = match client {
         Some(client) => {
             let (request, infrastructure);
@@ -81,13 +85,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             if let Some(selection) = &selection {
                 selection.check_basis(&report)?;
             }
+            systems = runtime.block_on(system_changes(&client, &request.spec, &arguments.build))?;
             if report.changes.is_empty() && !arguments.json.json {
                 let scope = Followed { part: request.part(), only: &[], allow_unplaced: arguments.allow_unplaced };
                 failure = runtime.block_on(standing_failure(&client, scope))?;
             }
             if let Some(path) = &arguments.out {
                 // The plan may be applied on another machine.
-                runtime.block_on(send_packages(&client, &request.spec))?;
+                runtime.block_on(send_packages(&client, &request.spec, &arguments.build))?;
                 SavedPlan::new(request, report.clone()).write(path)?;
             }
             (report, schedule)
@@ -107,9 +112,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
     };
     let schedule = (!schedule.flows.is_empty()).then_some(&schedule);
     if arguments.json.json {
-        output::json(&PlanWithSchedule { report: &report, schedule })?;
+        output::json(&PlanWithSchedule { report: &report, schedule, systems })?;
     } else {
         output::print(&render::plan(&report))?;
+        output::print(&render::system_changes(&systems))?;
         if let Some(schedule) = schedule {
             output::print(&format!("\n{}", render::schedule(schedule)))?;
         }

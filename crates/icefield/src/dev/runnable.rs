@@ -15,10 +15,8 @@ pub(super) fn leave_out_unrunnable(spec: &mut Spec, nix: &NixArguments) -> Resul
     let drivers =
         Agent::drivers_here(&path.to_string_lossy(), nix.config(), &GuestArguments::from_environment().config());
     let lacks = |unit: &Unit| {
-        // NixOS modules depend on the options of the agents. Placement says so.
-        let own = Some(unit.run.driver()).filter(|_| !unit.run.is_node_wide());
-        let nix = unit.run.closures().filter(|_| own.is_some()).map(|_| "nix");
-        own.into_iter()
+        let nix = unit.run.closures().map(|_| "nix");
+        std::iter::once(unit.run.driver())
             .chain(nix)
             .find(|needed| !drivers.iter().any(|driver| driver == needed))
             .and_then(Run::needs_of_driver)

@@ -1,5 +1,6 @@
 //! The files that programs come with: packed from folders and downloads, and sent to the cluster.
 
+mod closures;
 mod download;
 mod folder;
 mod send;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use icefield_cache::{Packages, StoreDir};
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
+pub(crate) use self::closures::{closures_of, local_manifest, publish};
 pub(crate) use self::folder::within;
 pub(crate) use self::send::send_from;
 pub use self::send::{SendError, send};

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::Path;
 
+use icefield_api::operations::GetCaller;
 use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
 use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
@@ -15,7 +16,8 @@ use icefield_spec::{DeclarationName, Image, ImageReference, Run, Spec, StorePath
 use super::worker::{BuildAnswer, BuildJob, BuildStep, CLOSURES, VARIABLES, units};
 use super::{Pipeline, open_packages};
 use crate::command_error::CommandError;
-use crate::packages::send_from;
+use crate::connect::is_development;
+use crate::packages::{publish, send_from};
 use crate::wanted::{in_force, team_context};
 
 /// The largest spec that a sandbox may answer with, in bytes as JSON.
@@ -62,14 +64,18 @@ impl Pipeline<'_> {
             scratch = session.new_path("scratch");
             answer = self.run(&job, commit.source.0, &session.folders.builds(team)?, &scratch)?;
         }
-        let BuildAnswer { mut spec, packages } = answer;
+        let BuildAnswer { spec, packages } = answer;
+        // This drops all bases, whose systems are taken over unchecked.
+        let spec = if commit.declaration.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
         let received: BTreeSet<StorePath> = packages.into_iter().flatten().map(|(path, _)| path).collect();
         if let Some(foreign) = packages_of(&spec).into_iter().find(|path| !received.contains(path)) {
             return Err(CommandError::new(format!("the package {} was not made from this commit", foreign.short())));
         }
-        self.take_closures(&mut spec, &scratch.join(CLOSURES), is_tried)?;
-        Ok(if commit.declaration.is_some() { spec.into_workloads() } else { spec })
+        if !is_tried {
+            self.take_closures(&spec, &scratch.join(CLOSURES))?;
+        }
+        Ok(spec)
     }
 
     /// Sends packages of the session to the cluster.
@@ -110,23 +116,45 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Checks the closures that a sandbox has left in the folder `from`, and copies them to the cache or the machine's store.
-    fn take_closures(&self, spec: &mut Spec, from: &Path, is_tried: bool) -> Result<(), CommandError> {
-        let closures = units(spec).filter_map(|(_, unit)| unit.run.closures_mut());
-        let paths: Vec<StorePath> = closures.flat_map(|closures| closures.values().cloned()).collect();
-        if paths.is_empty() || is_tried {
+    /// Checks the closures that a sandbox has left in the folder `from`, and copies them to where nodes find them.
+    fn take_closures(&self, spec: &Spec, from: &Path) -> Result<(), CommandError> {
+        let closures = spec.units().filter_map(|(_, unit)| unit.run.closures());
+        let services: Vec<StorePath> = closures.flat_map(|closures| closures.values().cloned()).collect();
+        let was_built = |path: &StorePath| from.join(format!("{}.narinfo", &path.base_name()[..32])).exists();
+        let systems: Vec<StorePath> =
+            spec.bases.values().filter_map(|base| base.system.clone()).filter(was_built).collect();
+        let paths = [&*services, &*systems].concat();
+        if paths.is_empty() {
             return Ok(());
+        }
+        if !systems.is_empty() && !self.session.wait(self.client.call(GetCaller, [], &()))?.namespaces.is_empty() {
+            return Err(CommandError::new("only a deployer of all namespaces can deploy systems"));
         }
         let build = &self.workshop.build;
         let (own, folder) = (build.nix.config(), self.session.new_path("store").display().to_string());
         let store =
             format!("local?store={}&real={folder}/store&state={folder}/state&log={folder}/log", own.store_folder());
-        let taken = Nix::find(NixConfig { store: Some(store), ..own.clone() }).and_then(|nix| {
-            nix.import(&paths, from)?;
-            build.key.iter().try_for_each(|key| nix.sign(&paths, key))?;
-            nix.copy_to(&paths, build.cache.as_deref().or(own.store.as_deref()).unwrap_or("auto"))
-        });
-        taken.map_err(|error| CommandError::caused_by("what was built cannot be taken over", &error))
+        let failed = |error| CommandError::caused_by("what was built cannot be taken over", &error);
+        let nix = Nix::find(NixConfig { store: Some(store), ..own.clone() }).map_err(failed)?;
+        if !services.is_empty() {
+            nix.import(&services, from).map_err(failed)?;
+        }
+        if !systems.is_empty() {
+            nix.import_unchecked(&systems, from).map_err(failed)?;
+        }
+        build.key.iter().try_for_each(|key| nix.sign(&paths, key)).map_err(failed)?;
+        match &build.cache {
+            Some(cache) => nix.copy_to(&paths, cache).map_err(failed),
+            None if is_development(self.client) => {
+                nix.copy_to(&paths, own.store.as_deref().unwrap_or("auto")).map_err(failed)
+            }
+            None => self.session.wait(publish(
+                self.client,
+                (&nix, &open_packages(&self.session.packages())?),
+                spec,
+                self.say,
+            )),
+        }
     }
 }
 

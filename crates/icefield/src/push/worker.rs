@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
 use icefield_cluster::state::packages_of;
 use icefield_lang::TeamContext;
-use icefield_nix::Nix;
+use icefield_nix::{Nix, is_needed};
 use icefield_push::{Proposal, flake_machine, propose};
-use icefield_spec::{Name, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
+use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
 use serde::{Deserialize, Serialize};
 
-use crate::building::{BuildArguments, build_services};
+use crate::build_view::BuildView;
+use crate::building::{BuildArguments, Scope};
 use crate::command_error::CommandError;
 use crate::commands::ComposeFolder;
 use crate::source::{ROOT_FILE, Source};
@@ -79,7 +80,11 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
                 .map_err(|_| CommandError::silent())?
                 .spec;
             customise(&mut spec, policy.customise.as_ref().filter(|_| is_team))?;
-            if units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
+            if is_team {
+                // Those of the fleet are there only to check the team's file.
+                spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });
+            }
+            if is_needed(&spec, true) || units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
                 return write(&BuildAnswer { spec, packages: None });
             }
             spec
@@ -91,7 +96,8 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
         }
     };
     (build.build_timeout, build.sandboxed) = (policy.build_time, true);
-    build_services(&mut spec, &folder, &build)?;
+    build.build(&mut spec, &Scope { folder: &folder, bases: true }, &BuildView::new(build.logs))?;
+    export_systems(&spec, &build)?;
     export_closures(&mut spec, &build)?;
     let packed = packages::open()?;
     let mut files = Vec::new();
@@ -148,17 +154,18 @@ fn find_source(
 }
 
 /// Adds the operator's module to all NixOS guests.
-fn customise(spec: &mut Spec, module: Option<&icefield_spec::NixModule>) -> Result<(), CommandError> {
+fn customise(spec: &mut Spec, module: Option<&NixModule>) -> Result<(), CommandError> {
     for (_, unit) in units(spec) {
         let Run::Microvm(machine) = &mut unit.run else { continue };
-        if !machine.modules.is_empty() {
+        if machine.is_nixos() {
             // Its store is a compressed disk, in which paths cannot be renamed by their contents.
             if machine.vm.vmm == Vmm::Firecracker {
                 return Err(CommandError::new(
                     "a NixOS guest that the cluster builds runs with QEMU, and not with Firecracker",
                 ));
             }
-            machine.modules.extend(module.cloned());
+            // With its path, it would import the tenant's files.
+            machine.modules.extend(module.map(|module| NixModule { path: None, ..module.clone() }));
         }
     }
     Ok(())
@@ -167,6 +174,18 @@ fn customise(spec: &mut Spec, module: Option<&icefield_spec::NixModule>) -> Resu
 fn needs_network(run: &Run) -> bool {
     let is_download = |package: &&Package| matches!(package, Package::Download { .. });
     run.closures().is_some() || matches!(run, Run::Container(_)) || run.packages().iter().any(is_download)
+}
+
+/// Leaves the systems that were built here for the endpoint.
+fn export_systems(spec: &Spec, build: &BuildArguments) -> Result<(), CommandError> {
+    let config = build.nix.config();
+    let systems = spec.bases.values().filter_map(|base| base.system.clone());
+    let built: Vec<StorePath> = systems.filter(|path| Path::new(&config.physical(path.as_str())).exists()).collect();
+    if built.is_empty() {
+        return Ok(());
+    }
+    let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES)));
+    exported.map_err(|error| CommandError::caused_by("the systems cannot be handed over", &error))
 }
 
 /// Gives the closures of a spec the names of their contents, and leaves them for the endpoint.

@@ -2,10 +2,11 @@ use icefield_api::{BaseHistory, BaseStatus, NodeHistory, SystemState};
 use icefield_spec::{Revision, StorePath, Timestamp};
 
 use crate::paint::style;
-use crate::render::Table;
 use crate::render::event::time;
 use crate::render::rollout::{phase, took};
 use crate::render::rollout_state::rollout_state;
+use crate::render::{Table, count};
+use crate::system_changes::SystemChange;
 
 /// Returns a line for each base whose nodes are to run a NixOS system.
 pub(crate) fn bases(bases: &[BaseStatus]) -> String {
@@ -26,6 +27,21 @@ pub(crate) fn bases(bases: &[BaseStatus]) -> String {
         ]);
     }
     table.render()
+}
+
+/// Returns a paragraph for each change of a system.
+pub(crate) fn system_changes(changes: &[SystemChange]) -> String {
+    let mut text = String::new();
+    for SystemChange { base, nodes, from, to, packages, reboot } in changes {
+        let reboot = match reboot.as_deref() {
+            None => "may need a reboot: the systems cannot be compared here".into(),
+            Some([]) => "no reboot".into(),
+            Some(reasons) => format!("{} ({})", style("needs a reboot").yellow(), reasons.join(", ")),
+        };
+        text += &format!("\nbase {base}, {}: {} → {}, {reboot}\n", count(*nodes, "node"), from.short(), to.short());
+        text.extend(packages.iter().map(|line| format!("  {line}\n")));
+    }
+    text
 }
 
 /// Returns a line for each of a base's last rollouts.

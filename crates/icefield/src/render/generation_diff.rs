@@ -98,6 +98,33 @@ fn packages(before: &BTreeMap<String, u64>, after: &BTreeMap<String, u64>) -> Ve
     names.into_iter().map(line).collect()
 }
 
+/// Returns a line for each package whose set of versions differs between two closures, like `nix store diff-closures`.
+pub(crate) fn version_changes(before: &BTreeMap<String, u64>, after: &BTreeMap<String, u64>) -> Vec<String> {
+    let closures = [before, after].map(|closure| by_name(closure, &BTreeMap::new()));
+    let names: BTreeSet<&String> = closures.iter().flat_map(BTreeMap::keys).collect();
+    let line = |name: &String| {
+        let [old, new] = closures.each_ref().map(|closure| {
+            let versions = closure.get(name).into_iter().flat_map(BTreeMap::keys).filter(|version| !version.is_empty());
+            Vec::from_iter(versions.map(|version| without_output(version)).collect::<BTreeSet<_>>()).join(", ")
+        });
+        match (old.as_str(), new.as_str()) {
+            _ if old == new => None,
+            ("", new) => Some(format!("+ {name} {new}")),
+            (old, "") => Some(format!("- {name} {old}")),
+            (old, new) => Some(format!("~ {name} {old} → {new}")),
+        }
+    };
+    names.into_iter().filter_map(line).collect()
+}
+
+/// Removes the name of a derivation's output from a version such as `3.2-bin`.
+fn without_output(version: &str) -> &str {
+    version
+        .rsplit_once('-')
+        .filter(|(_, last)| last.bytes().all(|byte| byte.is_ascii_lowercase()))
+        .map_or(version, |(version, _)| version)
+}
+
 /// Returns the paths of `closure` that are not in `other`: their sizes in bytes by name and version.
 fn by_name(closure: &BTreeMap<String, u64>, other: &BTreeMap<String, u64>) -> BTreeMap<String, BTreeMap<String, u64>> {
     let mut packages: BTreeMap<String, BTreeMap<String, u64>> = BTreeMap::new();

@@ -38,7 +38,7 @@ mod volumes;
 
 pub(crate) use audit::audit_entry;
 pub(crate) use autoscale::{forecast, replay};
-pub(crate) use bases::{base_history, bases, node_history};
+pub(crate) use bases::{base_history, bases, node_history, system_changes};
 pub(crate) use clocks::{clock_warnings, clocks, schedule};
 pub(crate) use commands::{addon_markdown, commands_markdown};
 pub use count::count;
@@ -46,7 +46,7 @@ pub(crate) use docs::{docs_function, docs_markdown, docs_overview};
 pub(crate) use drain::{drain, drain_left};
 pub(crate) use event::{event, history, is_of_day, time};
 pub use explanation::explanation;
-pub(crate) use generation_diff::generation_diff;
+pub(crate) use generation_diff::{generation_diff, version_changes};
 pub(crate) use git::{declarations, follows, repositories};
 pub(crate) use hardening::hardening;
 pub(crate) use jobs::{job_runs, jobs};

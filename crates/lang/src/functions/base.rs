@@ -43,10 +43,22 @@ pub(crate) static BASE: Function = Function {
                 "The root file system of another Linux to make images of, instead of NixOS: a tar archive or a folder. Such a base has no other settings but time.",
             ),
             optional(
+                "image",
+                "\"qcow2\"",
+                "None",
+                "The format of the NixOS image that its nodes boot from, which gives them file systems and a boot loader.",
+            ),
+            optional(
+                "unmanaged",
+                "True",
+                "False",
+                "True if something else deploys its nodes' system, so that `icefield apply` leaves that alone.",
+            ),
+            optional(
                 "system",
                 "\"/nix/store/s5zyn9lmv8cd1ag8hsh3iqfd6vjxfk2q-nixos-system\"",
                 "None",
-                "The store path of the NixOS system that was built from it; `icefield build` writes it.",
+                "The store path of a NixOS system that was built elsewhere. It must include the module services.icefield.",
             ),
             optional(
                 "update",
@@ -85,6 +97,8 @@ pub(crate) static BASE: Function = Function {
             nixpkgs: call.field("nixpkgs", |arg| arg.text()),
             flake: call.field("flake", |arg| arg.text()),
             root: call.field("root", |arg| arg.text()),
+            image: call.field("image", |arg| arg.text()),
+            unmanaged: call.field_or("unmanaged", false, |arg| arg.flag()),
             system: call.field("system", |arg| {
                 StorePath::new(&arg.text()?).map_err(|error| arg.refuse::<()>(error.to_string(), None)).ok()
             }),
@@ -95,7 +109,7 @@ pub(crate) static BASE: Function = Function {
             health: call.field("health", health),
             reboot: call.field_or("reboot", false, |arg| arg.flag()),
         };
-        call.session.declarations.borrow_mut().insert(call, name, Declared::Base(base));
+        call.session.declarations.borrow_mut().insert(call, name, Declared::Base(Box::new(base)));
         Outcome::Nothing
     },
 };

@@ -21,7 +21,7 @@ pub(crate) static NIX_FILE: Function = Function {
         let read = read_file(call);
         let attribute = call.field_or("attribute", String::new(), |arg| arg.text());
         let code = read.map(|FileText { path, name, text }| {
-            Component::Code(NixCode { module: NixModule { name, text }, path: Some(path), attribute })
+            Component::Code(NixCode { module: NixModule { name, text, path: Some(path) }, attribute })
         });
         Outcome::component(code)
     },
@@ -44,7 +44,7 @@ pub(crate) static NIX_TEXT: Function = Function {
         let attribute = call.field_or("attribute", String::new(), |arg| arg.text());
         let code = name
             .zip(text)
-            .map(|(name, text)| Component::Code(NixCode { module: NixModule { name, text }, path: None, attribute }));
+            .map(|(name, text)| Component::Code(NixCode { module: NixModule { name, text, path: None }, attribute }));
         Outcome::component(code)
     },
 };

@@ -38,7 +38,7 @@ pub(crate) static NAMESPACE: Function = Function {
                 "privileged",
                 "True",
                 "False",
-                "Lets its deployers use nixos(), and the users, groups and capabilities that nodes allow.",
+                "Lets its deployers use the users, groups and capabilities that nodes allow.",
             ),
         ],
         example: "namespace(\"team-a\", replicas = 100, cpu = 20, memory = \"40GiB\")",

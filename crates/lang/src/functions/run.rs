@@ -1,7 +1,8 @@
-use icefield_spec::{Closures, NixFile, NixSource, NixText, Run};
+use icefield_spec::{Closures, NixFile, NixSource, NixText, NixosContainer, Run};
 use starlark::values::Value;
 use starlark::values::list::ListRef;
 
+use super::container::published;
 use super::module::nix_module;
 use super::{Function, Outcome, package};
 use crate::arg::Arg;
@@ -67,18 +68,24 @@ pub(crate) static NIX: Function = Function {
 pub(crate) static NIXOS: Function = Function {
     doc: FunctionDoc {
         name: "nixos",
-        summary: "Runs NixOS modules as a service, as a part of the node's system. A node can have one replica at most.",
+        summary: "Runs NixOS modules as a container with its own systemd. Its root file system is on the volume \"state\", which is \
+                  added unless it is declared. The defaults of memory and stop_grace are 512MiB and 150s.",
         parameters: &[
             positional("modules", "[nix_file(\"web.nix\")]", "The modules, from nix_file() or nix_text()."),
             optional("nixpkgs", "\"github:NixOS/nixpkgs/nixos-26.05\"", "None", "The nixpkgs to use."),
+            optional("publish", "{\"http\": 80}", "{}", "The numbers that the service's ports have inside, by name."),
+            optional("ephemeral", "True", "False", "True to keep no state, so that replicas can start on any node."),
         ],
-        example: "nixos([nix_text(\"nginx\", \"{ services.nginx.enable = true; }\")])",
+        example: "nixos([nix_text(\"nginx\", \"{ services.nginx.enable = true; }\")], publish = {\"http\": 80})",
     },
     call: |call| {
         let modules = call.field("modules", |arg| arg.items(nix_module));
         let nixpkgs = call.field("nixpkgs", |arg| arg.text());
-        let closures = Closures::new();
-        Outcome::component(modules.map(|modules| Component::Run(Run::Nixos { modules, nixpkgs, closures })))
+        let publish = call.field("publish", published).unwrap_or_default();
+        let ephemeral = call.field_or("ephemeral", false, |arg| arg.flag());
+        let system =
+            modules.map(|modules| NixosContainer { modules, nixpkgs, publish, ephemeral, closures: Closures::new() });
+        Outcome::component(system.map(|system| Component::Run(Run::Nixos(Box::new(system)))))
     },
 };
 
@@ -92,8 +99,8 @@ fn nix_source(arg: &Arg<'_, '_>) -> Option<NixSource> {
         Component::Code(code) => Some(code),
         _ => None,
     })?;
-    let NixCode { module, path, attribute } = code;
-    Some(match path {
+    let NixCode { module, attribute } = code;
+    Some(match module.path {
         Some(file) => NixSource::File(NixFile { file, attribute }),
         None => NixSource::Text(NixText { name: module.name, text: module.text, attribute }),
     })

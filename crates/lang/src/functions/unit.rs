@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{
-    Autosize, Bytes, Cpu, Health, Name, NamedVolume, Port, ProcessSettings, RestartPolicy, Run, Stop, SystemUser, Unit,
+    Autosize, Bytes, Cpu, Health, Name, NamedVolume, NixosContainer, Port, ProcessSettings, RestartPolicy, Run, Stop,
+    SystemUser, Unit,
 };
 
 use super::auto;
@@ -93,9 +94,16 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
     // A harmless command replaces a missing or invalid one, so that the other arguments can be checked.
     let nothing = Run::Exec { command: vec!["true".into()] };
     let run = call.field_or("run", nothing, run);
-    let (cpu, memory, autosize) = size(call);
+    let (memory, stop_grace) = match run {
+        Run::Nixos(_) => (NixosContainer::DEFAULT_MEMORY, NixosContainer::DEFAULT_STOP_GRACE),
+        _ => (Bytes::new(64 << 20), Unit::default_stop_grace()),
+    };
+    let (cpu, memory, autosize) = size(call, memory);
     let (texts, secret_env) = call.field_or("env", SecretEntries::default(), secret_entries);
-    let Volumes { volumes, named } = call.field_or("volumes", Volumes::default(), volumes);
+    let Volumes { mut volumes, named } = call.field_or("volumes", Volumes::default(), volumes);
+    if matches!(&run, Run::Nixos(system) if !system.ephemeral) {
+        volumes.entry(Name::new(NixosContainer::STATE_VOLUME).expect("it is a valid name")).or_default();
+    }
     let unit = Unit {
         autosize,
         user: call.field("user", user),
@@ -114,20 +122,20 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
         restart: call.field_or("restart", RestartPolicy::default(), restart),
         drain: call.field_or("drain", Unit::default_drain(), |arg| arg.millis()),
         stop: call.field("stop", stop),
-        stop_grace: call.field_or("stop_grace", Unit::default_stop_grace(), |arg| arg.millis()),
+        stop_grace: call.field_or("stop_grace", stop_grace, |arg| arg.millis()),
         ..Unit::new(run, cpu, memory)
     };
     (unit, named)
 }
 
 /// Reads the CPU and the memory, each of which is an amount or `auto()`.
-fn size(call: &mut Call<'_, '_>) -> (Cpu, Bytes, Option<Autosize>) {
+fn size(call: &mut Call<'_, '_>, default_memory: Bytes) -> (Cpu, Bytes, Option<Autosize>) {
     let mut days = Vec::new();
     let (cpu, of_cpu) = call.field_or("cpu", (Cpu::from_millis(100), None), |arg| match arg.is_component() {
         true => auto::amount(arg, auto::CPU).inspect(|auto| days.push(auto.2)).map(|auto| (auto.0, Some(auto.1))),
         false => Some((arg.cpu()?, None)),
     });
-    let (memory, of_memory) = call.field_or("memory", (Bytes::new(64 << 20), None), |arg| match arg.is_component() {
+    let (memory, of_memory) = call.field_or("memory", (default_memory, None), |arg| match arg.is_component() {
         true => auto::amount(arg, auto::MEMORY).inspect(|auto| days.push(auto.2)).map(|auto| (auto.0, Some(auto.1))),
         false => Some((arg.bytes()?, None)),
     });

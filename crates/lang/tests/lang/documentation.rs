@@ -67,7 +67,7 @@ fn every_parameter_takes_what_it_says_it_takes() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {
                 ("pool", "count") => false,
-                ("base", "root") | ("gateway", "namespace") | ("pool", "join") => true,
+                ("base", "root" | "unmanaged") | ("gateway", "namespace") | ("pool", "join") => true,
                 _ => excluded.contains(&name),
             };
             let given = function.parameters.iter().filter(|parameter| !is_excluded(parameter.name));
@@ -76,6 +76,7 @@ fn every_parameter_takes_what_it_says_it_takes() {
             works(function.name, &format!("x = {}({})", function.name, arguments.join(", ")));
         }
     }
+    works("base", r#"x = base("std", unmanaged = True)"#);
     // A root excludes all other settings.
     works("base", r#"x = base("std", root = "debian.tar")"#);
 }

@@ -14,35 +14,43 @@ pub use self::root::RootImage;
 pub struct Format {
     /// The name by which people choose it.
     pub name: &'static str,
-    /// The attribute of `system.build.images` in NixOS.
-    pub variant: &'static str,
     /// The name of the disk's file; `None` for machines that boot by network.
     pub disk: Option<&'static str>,
 }
 
 impl Format {
     /// The format of QEMU, and of most private clouds.
-    pub const QCOW2: Self = Self::with_disk("qcow2", "qemu", "disk.qcow2");
+    pub const QCOW2: Self = Self::with_disk("qcow2", "disk.qcow2");
 
     /// All formats.
     pub const ALL: [Self; 8] = [
         Self::QCOW2,
-        Self::with_disk("raw", "raw", "disk.raw"),
-        Self::with_disk("amazon", "amazon", "disk.vhd"),
-        Self::with_disk("azure", "azure", "disk.vhd"),
-        Self::with_disk("google", "google-compute", "disk.tar.gz"),
-        Self::with_disk("openstack", "openstack", "disk.qcow2"),
-        Self::with_disk("vmware", "vmware", "disk.vmdk"),
-        Self { name: "netboot", variant: "kexec", disk: None },
+        Self::with_disk("raw", "disk.raw"),
+        Self::with_disk("amazon", "disk.vhd"),
+        Self::with_disk("azure", "disk.vhd"),
+        Self::with_disk("google", "disk.tar.gz"),
+        Self::with_disk("openstack", "disk.qcow2"),
+        Self::with_disk("vmware", "disk.vmdk"),
+        Self { name: "netboot", disk: None },
     ];
 
-    const fn with_disk(name: &'static str, variant: &'static str, disk: &'static str) -> Self {
-        Self { name, variant, disk: Some(disk) }
+    const fn with_disk(name: &'static str, disk: &'static str) -> Self {
+        Self { name, disk: Some(disk) }
     }
 }
 
 impl fmt::Display for Format {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bases_can_name_all_formats() {
+        assert_eq!(Format::ALL.map(|format| format.name), icefield_spec::Base::IMAGE_FORMATS);
     }
 }

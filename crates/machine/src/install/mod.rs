@@ -2,6 +2,7 @@
 //!
 //! Everything is a script for a [`Shell`], so it is the same on this machine and by SSH.
 
+mod nixos;
 mod plan;
 mod replace;
 mod shell;

@@ -5,7 +5,7 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Survey, Unit};
+use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Survey, Unit, nixos};
 
 /// The time that a server or an agent has to join, in seconds.
 const JOINING: u32 = 120;
@@ -21,6 +21,8 @@ pub struct Installation {
     pub server: bool,
     /// True if its server has a git endpoint.
     pub git: bool,
+    /// True if the machine runs NixOS.
+    pub is_nixos: bool,
     /// True if it runs an agent.
     pub agent: bool,
     /// True if its node must join again, because the cluster no longer accepts its certificate.
@@ -76,15 +78,17 @@ impl Installation {
             steps.insert(0, Step::RetireServer);
         }
         let keeps_server = keeps_program && !self.retires_server;
-        let server = Unit::of_server(path, &self.name, self.address);
+        let adapt = |unit| if self.is_nixos { nixos::adapt(unit) } else { unit };
+        let server = adapt(Unit::of_server(path, &self.name, self.address));
         if self.server && !(keeps_server && survey.server.is_some() && survey.runs(&server)) {
-            steps.extend([Step::CreateUser, Step::WriteUnit(server), Step::StartServer]);
+            steps.extend((!self.is_nixos).then_some(Step::CreateUser));
+            steps.extend([Step::WriteUnit(server), Step::StartServer]);
         }
-        let git = Unit::of_git(path, self.address);
+        let git = adapt(Unit::of_git(path, self.address));
         if self.git && !(keeps_server && survey.runs(&git)) {
             steps.extend([Step::WriteUnit(git), Step::StartGit]);
         }
-        let agent = Unit::of_agent(path, &self.name, self.address, &self.servers);
+        let agent = adapt(Unit::of_agent(path, &self.name, self.address, &self.servers));
         if self.agent && (self.rejoins || !(keeps_program && survey.node.is_some() && survey.runs(&agent))) {
             steps.extend([Step::WriteUnit(agent), Step::StartAgent]);
         }
@@ -96,20 +100,23 @@ impl Installation {
     /// # Errors
     /// The machine cannot be reached, or the step fails there.
     pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
+        if self.is_nixos && *step == Step::CopyProgram {
+            nixos::copy_closure(&self.program, shell)?;
+        }
         match step {
             Step::RetireServer => shell.run(&format!(
-                "systemctl -q disable --now {} 2>/dev/null || true
-                systemctl -q disable --now {}
+                "{} 2>/dev/null || true
+                {}
                 mv {SERVER_DATA} {SERVER_DATA}.$(date +%s)",
-                Unit::GIT,
-                Unit::SERVER
+                self.disable(Unit::GIT),
+                self.disable(Unit::SERVER)
             )),
             Step::CopyProgram => self.program.stage(shell).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
             Step::CreateUser => shell.run(&format!(
                 "id {SERVER_USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir {SERVER_DATA} --shell /bin/false {SERVER_USER}
                 install -d -m 711 /var/lib/icefield"
             )),
-            Step::WriteUnit(unit) => shell.feed(&format!("cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path()), &unit.text),
+            Step::WriteUnit(unit) => shell.feed(&format!("mkdir -p {1}; cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path(), unit.directory), &unit.text),
             Step::StartServer => {
                 let (settings, proof) = match first {
                     // An interrupted start may have got its certificate, and not its seat yet.
@@ -119,32 +126,34 @@ impl Installation {
                         (format!("FIRST_START=--join {}\n{}", self.servers.join(","), variable(&token)), "identity.pem")
                     }
                 };
-                shell.feed(&start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}"), false), &settings)
+                shell.feed(&self.start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}"), false), &settings)
             }
-            Step::StartGit => shell.feed(&start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
+            Step::StartGit => shell.feed(&self.start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
-                shell.feed(&start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
+                shell.feed(&self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
             }
         }
         .map(drop)
     }
-}
 
-fn variable(token: &JoinToken) -> String {
-    format!("ICEFIELD_JOIN_TOKEN={}", token.reveal())
-}
+    /// Returns the command that stops a unit, and keeps it from starting at boot.
+    fn disable(&self, unit: &str) -> String {
+        if self.is_nixos { nixos::disable(unit) } else { format!("systemctl -q disable --now {unit}") }
+    }
 
-/// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists, or
-/// `is_replaced`, and the unit has run for a moment. If the unit exits before, its log is the error; without the file, it is disabled.
-fn start(unit: &str, proof: &str, is_replaced: bool) -> String {
-    let file = first_start_file(unit);
-    let test = if is_replaced { format!("{proof} -nt {file}") } else { format!("-e {proof}") };
-    format!(
-        r#"trap 'rm -f {file}' EXIT
+    /// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists, or
+    /// `is_replaced`, and the unit has run for a moment. If the unit exits before, its log is the error; without the file, it is disabled.
+    fn start(&self, unit: &str, proof: &str, is_replaced: bool) -> String {
+        let file = first_start_file(unit);
+        let enable = if self.is_nixos { nixos::enable(unit) } else { format!("systemctl -q enable {unit}") };
+        let disable = self.disable(unit);
+        let test = if is_replaced { format!("{proof} -nt {file}") } else { format!("-e {proof}") };
+        format!(
+            r#"trap 'rm -f {file}' EXIT
         (umask 077; cat > {file})
+        {enable}
         systemctl daemon-reload
-        systemctl -q enable {unit}
         since=$(date +%s)
         systemctl restart {unit}
         first=$(systemctl show -P MainPID {unit})
@@ -154,11 +163,16 @@ fn start(unit: &str, proof: &str, is_replaced: bool) -> String {
           [ "$(systemctl show -P MainPID {unit})" = "$first" ] || break
           [ -z "${{found:-}}" ] || exit 0
         done
-        [ -e {proof} ] || systemctl -q disable --now {unit}
+        [ -e {proof} ] || {disable}
         echo "{unit} has not come up:" >&2
         journalctl -q -o cat -n 8 --since "@$since" _SYSTEMD_UNIT={unit}.service >&2
         exit 1"#
-    )
+        )
+    }
+}
+
+fn variable(token: &JoinToken) -> String {
+    format!("ICEFIELD_JOIN_TOKEN={}", token.reveal())
 }
 
 impl fmt::Display for Step {

@@ -10,7 +10,7 @@ use icefield_spec::Timestamp;
 use ring::digest::{Context, SHA256, digest};
 
 use super::replace::TIMER;
-use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit};
+use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
 use crate::system::Failing as _;
 
 /// The program that is to be installed.
@@ -63,8 +63,10 @@ pub struct Survey {
     pub host_name: String,
     /// Its addresses, without those of loopback, links and bridges of containers.
     pub addresses: Vec<IpAddr>,
-    /// True if systemd runs it, and its units can be changed. NixOS does not allow that.
+    /// True if systemd runs it.
     pub has_systemd: bool,
+    /// True if it runs NixOS.
+    pub is_nixos: bool,
     /// The hash of [`PROGRAM`], if it exists.
     pub installed: Option<String>,
     /// The hash of the program of a package manager, if there is one.
@@ -104,11 +106,13 @@ impl Survey {
         let (server, agent, git) = (Unit::SERVER, Unit::AGENT, Unit::GIT);
         let output = shell.run(&format!(
             r#"set +e
-            command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null; }}
+            command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null | grep -e " --" -e "path={PROGRAM} " || cat {arguments} 2>/dev/null; }}
             echo "host=$(uname -n)"
             echo "addresses=$(ip -o addr show scope global |
               awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield)/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
-            [ -d /run/systemd/system ] && [ ! -e /etc/NIXOS ] && echo systemd=
+            [ -d /run/systemd/system ] && echo systemd=
+            units=/etc/systemd/system
+            [ -e /etc/NIXOS ] && units={nixos_units} && echo nixos=
             [ -f {PROGRAM} ] && echo "installed=$(sha256sum < {PROGRAM} | cut -c -64)"
             [ -f {PACKAGED} ] && echo "packaged=$(sha256sum < {PACKAGED} | cut -c -64)"
             for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
@@ -124,10 +128,10 @@ impl Survey {
             for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
-                echo "running-$unit=$(sha256sum < /etc/systemd/system/$unit.service | cut -c -64)"
+                echo "running-$unit=$(sha256sum < $units/$unit.service | cut -c -64)"
             done
             systemctl -q is-active {TIMER}.timer 2>/dev/null && echo upgrading=
-            true"#
+            true"#, nixos_units = nixos::UNITS, arguments = nixos::arguments_file("$1"),
         ))?;
         let facts: BTreeMap<&str, &str> = output.lines().filter_map(|line| line.split_once('=')).collect();
         let text = |key: &str| facts.get(key).map(|value| (*value).to_owned());
@@ -138,6 +142,7 @@ impl Survey {
             host_name: text("host").unwrap_or_default().split('.').next().unwrap_or_default().to_lowercase(),
             addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
             has_systemd: facts.contains_key("systemd"),
+            is_nixos: facts.contains_key("nixos"),
             installed: text("installed"),
             packaged: text("packaged"),
             units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),

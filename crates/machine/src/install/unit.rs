@@ -62,6 +62,8 @@ ProtectHome=yes
 ProtectSystem=full
 ";
 
+const UNITS: &str = "/etc/systemd/system";
+
 const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target time-sync.target";
 
 /// A unit of systemd for a server, a git endpoint or an agent.
@@ -71,6 +73,8 @@ pub struct Unit {
     pub name: &'static str,
     /// The content of its file.
     pub text: String,
+    /// The directory of its file.
+    pub(super) directory: &'static str,
 }
 
 impl Unit {
@@ -83,7 +87,11 @@ impl Unit {
 
     /// Returns the address in the agent's unit on this machine; `None` if there is no such unit.
     pub fn installed_agent_address() -> Option<IpAddr> {
-        let text = std::fs::read_to_string(Self { name: Self::AGENT, text: String::new() }.path()).ok()?;
+        let text = [UNITS, super::nixos::UNITS].iter().find_map(|directory| {
+            std::fs::read_to_string(format!("{directory}/{}.service", Self::AGENT))
+                .ok()
+                .filter(|text| text.contains("--address "))
+        })?;
         text.split_whitespace().skip_while(|word| *word != "--address").nth(1)?.parse().ok()
     }
 
@@ -142,12 +150,12 @@ RestartSec=1s
 WantedBy=multi-user.target
 "
         );
-        Self { name, text }
+        Self { name, text, directory: UNITS }
     }
 
     /// Returns the path of its file.
     pub fn path(&self) -> String {
-        format!("/etc/systemd/system/{}.service", self.name)
+        format!("{}/{}.service", self.directory, self.name)
     }
 }
 

@@ -95,7 +95,9 @@ fn lines_are_passed_on_while_it_is_built() {
     let scope = Scope {
         reserved: Vec::new(),
         folder: project.folder.path().join("shop"),
-        nixpkgs: "x".into(),
+        nixpkgs: Some("x".into()),
+        lock: Default::default(),
+        program: "/bin/true".into(),
         search_path: None,
         bases: false,
         impure: false,
@@ -103,6 +105,7 @@ fn lines_are_passed_on_while_it_is_built() {
     };
     let all = targets(&wanted, &scope, &project.nix).unwrap().targets;
     let builder = Builder {
+        evaluate_only: false,
         nix: &project.nix,
         cache: &cache,
         jobs: 1,

@@ -40,6 +40,7 @@ impl Project {
     pub(crate) fn new() -> Self {
         require::program("nix");
         let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("shop")).unwrap();
         let at = |name: &str| folder.path().join(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
         let nix = Nix::find(NixConfig { program: wrapper(folder.path(), "substitute = false\n"), store: Some(store) })
@@ -72,7 +73,9 @@ impl Project {
         let scope = Scope {
             reserved: Vec::new(),
             folder: self.folder.path().join("shop"),
-            nixpkgs: self.nixpkgs.clone(),
+            nixpkgs: Some(self.nixpkgs.clone()),
+            lock: Default::default(),
+            program: "/bin/true".into(),
             search_path: None,
             bases: true,
             impure: self.impure,
@@ -80,6 +83,7 @@ impl Project {
         };
         let wanted = targets(spec, &scope, &self.nix).map_err(|error| error.to_string())?;
         let builder = Builder {
+            evaluate_only: false,
             nix: &self.nix,
             cache: &cache,
             jobs: 4,

@@ -34,8 +34,8 @@ impl Hard for Driver {
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let node = excluded.node_name();
         let text = match Run::needs_of_driver(&self.kind) {
-            Some(needs) if self.kind != "nixos" => format!("give {node} {needs}, and restart its agent"),
-            _ => format!("start the agent of {node} with --systemd system"),
+            Some(needs) => format!("give {node} {needs}, and restart its agent"),
+            None => format!("upgrade the agent of {node}"),
         };
         Remedy::new(text, NewNodeValue::Excessive)
     }
@@ -74,7 +74,7 @@ mod tests {
         assert_snapshot!(solved(&fleet), @"
         db/0 leaves n1: the agent of n1 has no driver for nixos, and no other node can take it
         db/0 nowhere:
-          driver nixos excludes 3 (n1 n2 n3): start the agent of n1 with --systemd system
+          driver nixos excludes 3 (n1 n2 n3): give n1 root, Nix and Podman, and restart its agent
         ");
         fleet.host("n3").drivers = None;
         assert_snapshot!(solved(&fleet), @"db/0 n1 → n3: the agent of n1 has no driver for nixos");

@@ -56,5 +56,9 @@ pub(crate) async fn peers(
         }
     };
     let path = lineup.path_for(&node).cloned();
-    Ok(Json(ClosurePeers { schema: SCHEMA, path, peers: lineup.peers_for(&node) }))
+    let manifest = match &path {
+        Some(root) => super::closure_cache::find(&app, &state, root).await?,
+        None => None,
+    };
+    Ok(Json(ClosurePeers { schema: SCHEMA, path, manifest, peers: lineup.peers_for(&node) }))
 }

@@ -198,7 +198,7 @@ pub(super) fn original_sender(app: &App, state: &Agreed, parts: &Parts) -> Arc<P
 }
 
 /// Returns true if the other end is one of the group's servers.
-fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> bool {
+pub(super) fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> bool {
     match presented {
         Credentials::Plain => state.trust.is_empty(),
         Credentials::Nothing => false,

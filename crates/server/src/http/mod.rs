@@ -25,6 +25,7 @@ mod autoscale;
 mod bases;
 mod blocking;
 mod body;
+mod closure_cache;
 mod closures;
 mod cluster;
 mod compute_limit;

@@ -71,15 +71,12 @@ fn store_part(
     }
     let size_of = |name: &str| Some(packages.open_nar(&name.parse().ok()?).ok()??.1);
     let used = used.into_iter().map(|name| (name, size_of(name).unwrap_or(0))).collect();
-    let quota_of = |team| state.spec.as_ref()?.namespaces.get::<Name>(team)?.packages;
-    let quota =
-        tenant.iter().map(|team| quota_of(team).unwrap_or(Quota::DEFAULT_PACKAGES).get()).fold(0, u64::saturating_add);
     let now = app.clock.now();
     let charged = app.packages.uploads().charge(
         &tenant,
         (&name, size.min(LARGEST_PACKAGE)),
         &used,
-        icefield_spec::Bytes::new(quota),
+        quota_of(state, &tenant),
         now,
     );
     charged.map_err(|error| Failure::new(ErrorCode::TooLarge, error.to_string()))?;
@@ -95,6 +92,13 @@ fn store_part(
     Ok(received)
 }
 
+/// Returns the space that the packages of a tenant with these namespaces may take.
+pub(super) fn quota_of(state: &Agreed, tenant: &BTreeSet<Name>) -> icefield_spec::Bytes {
+    let declared = |team| state.spec.as_ref()?.namespaces.get::<Name>(team)?.packages;
+    let each = tenant.iter().map(|team| declared(team).unwrap_or(Quota::DEFAULT_PACKAGES).get());
+    icefield_spec::Bytes::new(each.fold(0, u64::saturating_add))
+}
+
 /// Returns the names of the packages that the sender's namespaces use.
 fn used_by<'a>(state: &'a Agreed, sender: &Sender) -> BTreeSet<&'a str> {
     state.used_packages().filter(|(user, _)| sender.scope(state).has(user)).map(|(_, path)| path.base_name()).collect()
@@ -107,6 +111,7 @@ pub(super) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: 
         return Ok(());
     }
     let used = used_by(state, sender);
+    super::closure_cache::check_possessed(state, sender, spec)?;
     for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
         if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
             let message = format!(
@@ -191,7 +196,7 @@ pub(super) async fn check_stored(app: &App, spec: &Spec) -> Result<(), Failure> 
     Ok(())
 }
 
-fn unreadable(error: std::io::Error) -> Failure {
+pub(super) fn unreadable(error: std::io::Error) -> Failure {
     tracing::error!(%error, "a package cannot be read");
     Failure::new(ErrorCode::Internal, "this server cannot read the package; its log says more")
 }

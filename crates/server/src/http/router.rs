@@ -13,9 +13,9 @@ use super::failure::Failure;
 use super::guard::front;
 use super::handler::{Route, route};
 use super::{
-    autoscale, bases, closures, cluster, declarations, endpoints, enrol, git, heartbeats, jobs, live, login, mesh,
-    metrics, nodes, packages, peers, reach, rebalance, rollouts, scale, secrets, series, servers, services, sessions,
-    specs, trust, usage, volume_moves, volumes,
+    autoscale, bases, closure_cache, closures, cluster, declarations, endpoints, enrol, git, heartbeats, jobs, live,
+    login, mesh, metrics, nodes, packages, peers, reach, rebalance, rollouts, scale, secrets, series, servers,
+    services, sessions, specs, trust, usage, volume_moves, volumes,
 };
 
 /// The OpenAPI document. It is created only once, because it never changes.
@@ -104,6 +104,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(RegisterServerKey, secrets::server_key),
         route(GetBackupKey, secrets::backup_key),
         route(SendPackage, packages::receive),
+        route(PublishClosure, closure_cache::publish),
+        route(GetClosure, closure_cache::manifest),
         route(GetPackageInfo, packages::info),
         route(GetPackage, packages::files),
         route(ConfirmHeartbeat, heartbeats::alive),

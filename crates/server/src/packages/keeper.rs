@@ -1,11 +1,13 @@
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use icefield_cache::{FolderError, Packages, PathHash, Source, StoreDir, StorePath};
+use icefield_api::ClosureManifest;
+use icefield_cache::{FolderError, Packages, PathHash, Source, StoreDir, StorePath, manifest_narinfos};
 use icefield_client::Http;
 use icefield_raft::{Group, Seat, blocking};
 use tokio::sync::watch;
@@ -65,6 +67,8 @@ impl PackageKeeper {
         let mut changes = self.group.changes();
         let mut requests = self.requested.subscribe();
         let mut removal = Instant::now() + Self::REMOVAL;
+        // The manifests of the closures that are here in full.
+        let mut complete = BTreeSet::new();
         loop {
             changes.borrow_and_update();
             let requested = requests.borrow_and_update().clone();
@@ -78,8 +82,21 @@ impl PackageKeeper {
                     false
                 });
             }
+            let manifests: BTreeSet<_> =
+                self.group.state().await.closures.values().map(|one| one.manifest.clone()).collect();
+            complete.retain(|manifest| manifests.contains(manifest));
+            for manifest in &manifests - &complete {
+                if self.ensure_closure(&manifest).await {
+                    complete.insert(manifest);
+                } else {
+                    failed = true;
+                }
+            }
             if Instant::now() >= removal {
-                self.remove_others(needed).await;
+                match self.parts(&manifests).await {
+                    Ok(parts) => self.remove_others(needed.into_iter().chain(parts).collect()).await,
+                    Err(error) => tracing::warn!(%error, "a manifest cannot be read, so no package is removed"),
+                }
                 removal = Instant::now() + Self::REMOVAL;
             }
             let pause = if failed { Self::RETRY } else { removal.saturating_duration_since(Instant::now()) };
@@ -98,6 +115,37 @@ impl PackageKeeper {
         let state = self.group.state().await;
         let dir = StoreDir::packages();
         state.packages().into_iter().filter_map(|path| dir.path(path.as_str()).ok()).collect()
+    }
+
+    /// Reads the manifest in a package; `None` if this server lacks it.
+    pub(crate) async fn manifest(&self, package: &icefield_spec::StorePath) -> io::Result<Option<ClosureManifest>> {
+        let name = package.base_name().parse().map_err(io::Error::other)?;
+        let packages = self.packages.clone();
+        blocking(move || packages.manifest(&name)).await.map_err(io::Error::other)?
+    }
+
+    /// Returns the packages that closures consist of, given those with their manifests.
+    async fn parts(&self, manifests: &BTreeSet<icefield_spec::StorePath>) -> io::Result<BTreeSet<StorePath>> {
+        let mut parts = BTreeSet::new();
+        for package in manifests {
+            if let Some(manifest) = self.manifest(package).await? {
+                parts.extend(manifest_narinfos(&manifest)?.iter().map(|info| info.package()));
+            }
+        }
+        Ok(parts)
+    }
+
+    /// Fetches the missing parts of a closure from the other servers. Returns true if all are here.
+    async fn ensure_closure(&self, manifest: &icefield_spec::StorePath) -> bool {
+        let parts = self.parts(&[manifest.clone()].into()).await.unwrap_or_default();
+        for part in &parts {
+            // An upload waits for its requests, and a whole system takes minutes.
+            let has_requests = !self.requested.borrow().is_empty();
+            if has_requests || !self.ensure(part.hash()).await {
+                return false;
+            }
+        }
+        !parts.is_empty()
     }
 
     /// Fetches a package from the other servers, unless it is here. Returns false if none of them has it.

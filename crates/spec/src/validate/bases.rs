@@ -13,6 +13,13 @@ impl Check<'_> {
                     Some("install and configure what you need in the root file system itself".into());
             }
         }
+        if let Some(image) = base.image.as_deref().filter(|image| !Base::IMAGE_FORMATS.contains(image)) {
+            self.report(format!("bases.{name}.image"), format!("{image:?} is not an image format")).help =
+                Some(format!("choose one of {}", Base::IMAGE_FORMATS.join(", ")));
+        }
+        if base.unmanaged && base.system.is_some() {
+            self.report(format!("bases.{name}.system"), "an unmanaged base has no system");
+        }
         if let Some(time) = &base.time {
             self.time(&format!("bases.{name}.time"), time);
         }

@@ -15,7 +15,7 @@ impl Check<'_> {
         }
         let at = format!("{path}.process");
         match &unit.run {
-            Run::Nixos { .. } => {
+            Run::Nixos(_) => {
                 let help = "write it into a module: systemd.services.NAME.serviceConfig";
                 self.report(&at, "the units of NixOS modules say this themselves").help = Some(help.into());
                 return;

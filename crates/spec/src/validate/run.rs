@@ -9,22 +9,14 @@ impl Check<'_> {
         let at = format!("{path}.run");
         match &unit.run {
             Run::Exec { .. } | Run::Package { .. } | Run::Nix { .. } => self.command(&at, unit.run.command(), unit),
-            Run::Nixos { modules, .. } if modules.is_empty() => {
-                self.report(&at, "at least one module is needed");
-            }
-            Run::Nixos { .. } | Run::Gateway {} | Run::Mesh {} => {}
+            Run::Nixos(system) => self.nixos(path, unit, system),
+            Run::Gateway {} | Run::Mesh {} => {}
             Run::Container(container) => self.container(path, unit, container),
             Run::Microvm(machine) => self.microvm(path, unit, machine),
-        }
-        if unit.run.is_node_wide() && (unit.is_singleton() || unit.once) {
-            let message =
-                "NixOS modules cannot be a singleton or a job: nothing would end them when their node is cut off";
-            self.report(&at, message).help = Some("write nix(package, command), or leave that out".into());
         }
         match &unit.run {
             Run::Package { package, .. } => self.package(&at, package),
             Run::Nix { package, .. } => self.nix_source(&at, package),
-            Run::Nixos { nixpkgs: Some(nixpkgs), .. } => self.flake_reference(&at, nixpkgs),
             _ => {}
         }
     }

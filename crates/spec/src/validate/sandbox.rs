@@ -176,14 +176,14 @@ impl Check<'_> {
     pub(super) fn microvm(&mut self, path: &str, unit: &Unit, machine: &Microvm) {
         let at = format!("{path}.run");
         let has_files = machine.kernel.is_some() || machine.initrd.is_some() || machine.root.is_some();
-        match (machine.modules.is_empty(), has_files) {
-            (true, false) => {
+        match (machine.is_nixos(), has_files) {
+            (false, false) => {
                 self.report(&at, "at least one module is needed").help = Some("or name a kernel and a root".into());
             }
-            (true, true) if machine.kernel.is_none() || (machine.root.is_none() && machine.initrd.is_none()) => {
+            (false, true) if machine.kernel.is_none() || (machine.root.is_none() && machine.initrd.is_none()) => {
                 self.report(&at, "a guest without modules needs a kernel, and a root or an initrd");
             }
-            (false, true) => {
+            (true, true) => {
                 self.report(&at, "NixOS modules bring their own kernel and root").help =
                     Some("leave out either the modules, or kernel, initrd and root".into());
             }
@@ -233,7 +233,7 @@ impl Check<'_> {
         }
     }
 
-    fn published(&mut self, at: &str, unit: &Unit, publish: &BTreeMap<Name, u16>) {
+    pub(super) fn published(&mut self, at: &str, unit: &Unit, publish: &BTreeMap<Name, u16>) {
         for (port, number) in publish {
             if !unit.ports.contains_key(port) {
                 let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));

@@ -66,11 +66,8 @@ impl Check<'_> {
     /// the update needs.
     fn too_few_nodes(&self, service: &Service) -> Option<String> {
         let update = &service.update;
-        let one_per_node = match service.unit.ports.iter().find(|(_, port)| port.number().is_some()) {
-            Some((name, _)) => format!("with its fixed port {:?}, ", name.as_str()),
-            None if service.unit.run.is_node_wide() => "as a part of the node's system, ".to_owned(),
-            None => return None,
-        };
+        let (name, _) = service.unit.ports.iter().find(|(_, port)| port.number().is_some())?;
+        let one_per_node = format!("with its fixed port {:?}, ", name.as_str());
         if service.replicas == 0 || !update.requires_surge() {
             return None;
         }

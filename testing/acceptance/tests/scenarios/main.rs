@@ -1,6 +1,7 @@
 //! The scenarios of the acceptance suite, and tests of its machines.
 
 mod conditions;
+mod nixos;
 mod vps;
 
 use icefield_acceptance::{Machine, Network, Operation, Scenario, Target, wait_for};

@@ -61,7 +61,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     let count = arguments.machines;
     let project = tempfile::tempdir()?;
     let folder = project.path();
-    fs::write(folder.join("nixos.nix"), icefield_lab::NIXOS_WITH_IMAGES)?;
+    fs::write(folder.join("nixos.nix"), icefield_lab::NIXOS)?;
     fs::write(folder.join("icefield.star"), declaration(count, "nixpkgs = \"./nixos.nix\""))?;
     let evaluations =
         Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, folder)).transpose()?;

@@ -1,4 +1,4 @@
-//! No machine restarts for its system while replicas run on it, unless a person has uncordoned the node meanwhile.
+//! No machine restarts for its system while replicas run on it that could leave, unless a person has uncordoned the node meanwhile.
 
 use icefield_cluster::State;
 use icefield_placement::ReplicaId;
@@ -8,7 +8,9 @@ pub(crate) const NAME: &str = "no restart under replicas";
 
 /// Checks that a machine which has just restarted for its system had no replicas. `running` has those that ran on it.
 pub(crate) fn check(state: &State, node: &Name, running: &[ReplicaId]) -> Result<(), String> {
-    match running.first() {
+    let must_stay =
+        |replica: &ReplicaId| state.spec.as_ref().is_some_and(|spec| spec.is_interrupted_by_reboots(&replica.service));
+    match running.iter().find(|replica| !must_stay(replica)) {
         Some(replica) if state.nodes.get(node).is_some_and(|node| node.draining) => {
             Err(format!("{node} was restarted for its system while {replica} ran on it"))
         }
@@ -23,7 +25,7 @@ mod tests {
 
     #[test]
     fn sees_a_replica_that_was_there() {
-        let mut fleet = Fleet::of(1);
+        let mut fleet = Fleet::of(2);
         let running = ["web/0".parse::<ReplicaId>().unwrap()];
         let node = fleet.node(0);
         assert_eq!(check(&fleet.state, &node, &running), Ok(()), "nobody had drained it");

@@ -1,5 +1,7 @@
 //! Tests activations on a simulated host: with the real Nix, a profile, and systems that fail on command.
 
+mod nixos;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

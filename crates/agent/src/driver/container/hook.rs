@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_cgroup::delegate_to_container;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
@@ -22,7 +23,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
-use super::order::ContainerNetwork;
+use super::order::{ContainerNetwork, ContainerOrder};
 use crate::data::ReplicaHome;
 use crate::driver::sandbox::resolver::Resolver;
 use crate::driver::sandbox::{
@@ -113,13 +114,15 @@ impl<'a> NetworkSetup<'a> {
     }
 
     /// Takes the sockets that the hook has opened in the container, connects its network, and lets the hook end.
-    pub(super) async fn connect(&mut self, mut hook: UnixStream, path: &str) -> io::Result<()> {
+    pub(super) async fn connect(&mut self, mut hook: UnixStream, container: &ContainerOrder) -> io::Result<()> {
         hook.set_nonblocking(false)?;
         hook.set_read_timeout(Some(TIMEOUT))?;
         let mut pid = [0; 4];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
-        recvmsg(&hook, &mut [IoSliceMut::new(&mut pid)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        rustix::io::retry_on_intr(|| {
+            recvmsg(&hook, &mut [IoSliceMut::new(&mut pid)], &mut control, RecvFlags::CMSG_CLOEXEC)
+        })?;
         if let (Some(resolver), Some(RecvAncillaryMessage::ScmRights(mut sockets))) =
             (&self.order.resolver, control.drain().next())
             && let (Some(udp), Some(tcp)) = (sockets.next(), sockets.next())
@@ -128,7 +131,11 @@ impl<'a> NetworkSetup<'a> {
         }
         let pid = Pid::from_raw(i32::from_ne_bytes(pid)).ok_or_else(|| io::Error::other("its hook has failed"))?;
         if self.is_in_user_space {
-            self.running = Some(UserNetwork::start(path, pid, Tap::Configured, &self.forwards).await?);
+            self.running =
+                Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
+        }
+        if let Some(user) = container.systemd_user {
+            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user).doing("delegate its cgroup")?;
         }
         hook.write_all(b"!")
     }

@@ -8,22 +8,26 @@
 //! - `run` is the monitor's work.
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
 //! - `enter` does tasks in a running container.
+//! - `nixos` and `terminal` have what a container with its own systemd needs besides.
 
 mod enter;
 mod hook;
+mod nixos;
 mod order;
 mod run;
+mod terminal;
 
 use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
 
 use icefield_spec::{Image, Run, Unit};
+use rustix::process::geteuid;
 
 pub(crate) use self::hook::network_hook;
 use self::order::ContainerOrder;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
-use super::{Driver, DriverHost, DriverOrder, Launch, NotStarted, Task};
+use super::{Driver, DriverHost, DriverOrder, Launch, NotStarted, Task, built_closure};
 use crate::accounts::Account;
 use crate::data::record;
 use crate::data::{Home, ReplicaHome};
@@ -40,20 +44,31 @@ const PROCESS: &str = "container.json";
 const ADDRESS: &str = "container.address";
 
 /// Runs containers that share the kernel of their node.
-pub(super) struct ContainerDriver;
+#[derive(PartialEq, Eq)]
+pub(super) enum ContainerDriver {
+    /// For `container(…)`.
+    Application,
+    /// For `nixos(…)`.
+    Nixos,
+}
 
 impl Driver for ContainerDriver {
     fn name(&self) -> &'static str {
-        "container"
+        match self {
+            Self::Application => "container",
+            Self::Nixos => "nixos",
+        }
     }
 
     fn is_available(&self, host: &DriverHost) -> bool {
-        host.has_tools(&["podman"])
+        // Only root can delegate a cgroup to a container.
+        host.has_tools(&["podman"]) && (*self == Self::Application || host.has_nix() && geteuid().is_root())
     }
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
         let podman = Podman::open(host)?;
         match &unit.run {
+            Run::Nixos(_) => nixos::prepare(host, built_closure(unit, system).map_err(io::Error::other)?),
             Run::Container(container) if matches!(container.image, Image::Nix { .. }) => Ok(()),
             _ => NodeImage::of(host, unit, system).map_err(io::Error::other)?.load(&podman),
         }
@@ -112,7 +127,10 @@ impl Driver for ContainerDriver {
     }
 
     fn tidy(&self, host: &DriverHost) {
-        NodeImage::unload_unused(host);
+        match self {
+            Self::Application => NodeImage::unload_unused(host),
+            Self::Nixos => nixos::remove_unused(host),
+        }
     }
 
     fn shut_down(&self, home: &Home) {

@@ -12,7 +12,8 @@ use crate::accounts::ContainerIds;
 use crate::driver::exec::expanded;
 use crate::driver::sandbox::resolver::Resolver;
 use crate::driver::sandbox::{
-    self, ENDPOINTS, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_folder, text,
+    self, ENDPOINTS, FILES, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_folder,
+    text,
 };
 use crate::driver::{DriverHost, DriverOrder, Launch, NotStarted, built_closure};
 
@@ -33,6 +34,8 @@ pub(super) struct ContainerOrder {
     pub(super) network: Option<ContainerNetwork>,
     pub(super) stop: Stop,
     pub(super) nice: u8,
+    /// The node's ID of the container's root, if its first process is systemd.
+    pub(super) systemd_user: Option<u32>,
 }
 
 /// The network of a container that does not share that of its node.
@@ -45,31 +48,38 @@ pub(super) struct ContainerNetwork {
 }
 
 /// The file system and the program of a container.
-struct Root {
-    image: Vec<String>,
-    arguments: Vec<String>,
-    options: Vec<String>,
-    stop_signal: StopSignal,
-    closure: Option<PathBuf>,
+pub(super) struct Root {
+    pub(super) image: Vec<String>,
+    pub(super) arguments: Vec<String>,
+    pub(super) options: Vec<String>,
+    pub(super) stop_signal: StopSignal,
+    pub(super) closure: Option<PathBuf>,
 }
 
 pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
-    let Run::Container(container) = &launch.unit.run else { return Err(NotStarted::for_good("it is no container")) };
     let podman = Podman::find(&host.home)
         .ok_or_else(|| NotStarted::for_now("somebody has deleted Podman's folder in memory; restart the agent"))?;
-    let mut root = match container.image {
-        Image::Nix { .. } => closure_root(host, launch, container, &podman)?,
-        _ => image_root(host, launch, container)?,
+    let (mut root, container) = match &launch.unit.run {
+        Run::Nixos(_) => (super::nixos::root(host, launch)?, None),
+        Run::Container(container) => match container.image {
+            Image::Nix { .. } => (closure_root(host, launch, container, &podman)?, Some(&**container)),
+            _ => (image_root(host, launch, container)?, Some(&**container)),
+        },
+        _ => return Err(NotStarted::for_good("it is no container")),
     };
     // The whole command is given as the entry point, so that Podman adds nothing of the image's own.
     let program = serde_json::Value::from(root.arguments.drain(..1).collect::<Vec<_>>());
     let mut options = vec![format!("--entrypoint={program}"), format!("--hostname={}", host_name(launch))];
     options.extend(root.options);
-    options.extend(container.init.then(|| "--init".to_owned()));
-    options.extend(user_options(host, launch, container));
+    options.extend(user_options(launch, container));
     options.extend(process_options(launch)?);
-    options.extend(mount_options(host, launch, container)?);
-    let network = (!container.host_network).then(|| ContainerNetwork {
+    options.extend(replica_mounts(launch, container));
+    if let Some(container) = container {
+        options.extend(container.init.then(|| "--init".to_owned()));
+        options.extend(host.separates_users.then(|| "--security-opt=no-new-privileges".to_owned()));
+        options.extend(declared_mounts(host, launch, container)?);
+    }
+    let network = launch.unit.run.published().map(|_| ContainerNetwork {
         forwards: forwards(launch),
         resolver: Resolver::of(host, launch),
         shim: host.shim.iter().map(|word| text(Path::new(word))).collect(),
@@ -83,6 +93,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
         // Images are made for a signal to their first process alone.
         stop: launch.unit.stop.unwrap_or(Stop { signal: root.stop_signal, to: StopTarget::Main }),
         nice: launch.unit.process.nice,
+        systemd_user: if container.is_none() { launch.account.map(|account| account.uid) } else { None },
     };
     sandbox::order(launch, root.closure, OVERHEAD, &settings)
 }
@@ -121,9 +132,9 @@ fn closure_root(
     Ok(Root { image, arguments, options, stop_signal: StopSignal::Term, closure: Some(on_node) })
 }
 
-fn user_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Vec<String> {
+fn user_options(launch: &Launch<'_>, container: Option<&Container>) -> Vec<String> {
     let mut options = Vec::new();
-    match (launch.account, &container.user) {
+    match (launch.account, container.and_then(|container| container.user.as_ref())) {
         (Some(account), user) if ContainerIds::ALL.contains(&account.uid) => {
             options.extend(["uid", "gid"].map(|id| format!("--{id}map=0:{}:{}", account.uid, ContainerIds::SIZE)));
             options.extend(user.iter().map(|user| format!("--user={user}")));
@@ -131,7 +142,6 @@ fn user_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -
         (Some(account), _) if !account.is_root() => options.push(format!("--user={}:{}", account.uid, account.gid)),
         (_, user) => options.extend(user.iter().map(|user| format!("--user={user}"))),
     }
-    options.extend(host.separates_users.then(|| "--security-opt=no-new-privileges".to_owned()));
     options
 }
 
@@ -162,8 +172,12 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, NotStarted> {
     Ok(options)
 }
 
-fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
-    let bind = |from: &Path, to: &str, how: &str| format!("--volume={}:{to}:{how}", from.display());
+pub(super) fn bind(from: &Path, to: &str, how: &str) -> String {
+    format!("--volume={}:{to}:{how}", from.display())
+}
+
+/// Returns the options that mount the replica's volumes, files and endpoints.
+fn replica_mounts(launch: &Launch<'_>, container: Option<&Container>) -> Vec<String> {
     let mut options = Vec::new();
     for (volume, directory) in launch.volumes {
         // `U` gives a new volume to the container's user. Later, the program decides who owns what.
@@ -171,8 +185,23 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
         let is_on_node = launch.unit.volumes[volume].source.is_host();
         let how = if is_new && is_on_node { "rw,nosuid,nodev,U" } else { "rw,nosuid,nodev" };
         let usual = format!("{VOLUMES}/{volume}");
-        options.extend((!container.mounts.contains_key(&usual)).then(|| bind(directory, &usual, how)));
+        if container.is_none_or(|container| !container.mounts.contains_key(&usual)) {
+            options.push(bind(directory, &usual, how));
+        }
     }
+    for path in launch.unit.files.keys() {
+        // An absolute path replaces the directory.
+        let target = Path::new(FILES).join(path);
+        options.push(bind(&launch.files.join(path.trim_start_matches('/')), &text(&target), "ro"));
+    }
+    if !launch.unit.uses.is_empty() {
+        options.push(bind(launch.endpoints, ENDPOINTS, "ro"));
+    }
+    options
+}
+
+fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
+    let mut options = Vec::new();
     for (target, mount) in &container.mounts {
         options.push(match mount {
             // Podman reads `passwd` and `group` there as the agent's user, and follows links to files and devices of the node.
@@ -198,12 +227,6 @@ fn mount_options(host: &DriverHost, launch: &Launch<'_>, container: &Container) 
                 bind(Path::new(path), target, if *writable { "rw" } else { "ro" })
             }
         });
-    }
-    options.extend(
-        launch.unit.files.keys().map(|path| bind(&launch.files.join(path.trim_start_matches('/')), path, "ro")),
-    );
-    if !launch.unit.uses.is_empty() {
-        options.push(bind(launch.endpoints, ENDPOINTS, "ro"));
     }
     options.extend(container.tmpfs.iter().map(|path| format!("--tmpfs={path}:mode=1777")));
     options.extend(container.devices.iter().map(|path| format!("--device={path}")));

@@ -4,9 +4,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
+use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
@@ -14,6 +16,7 @@ use zeroize::Zeroizing;
 
 use super::hook::NetworkSetup;
 use super::order::ContainerOrder;
+use super::terminal::ConsoleTerminal;
 use super::{ADDRESS, CREATED, PROCESS, SECRETS};
 use crate::data::ReplicaHome;
 use crate::data::record::{self, Durability};
@@ -28,6 +31,11 @@ const FIRST_PID: &str = "container.pid";
 
 /// The longest value in a file of variables, in bytes.
 const LONGEST_LINE: usize = 60_000;
+
+/// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
+#[expect(unsafe_code, reason = "rustix has no constants for real-time signals")]
+// SAFETY: the number is valid, no C library reserves it, and it is only sent to other processes.
+const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
 
 /// Runs a container to its end.
 pub(super) async fn run(
@@ -45,6 +53,9 @@ pub(super) async fn run(
         let _ = setpriority_process(None, container.nice.into());
     }
     let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, order, home)).transpose()?;
+    if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
+        share_network_namespaces().doing("make /run/netns a shared mount")?;
+    }
     let mut command = container.podman.command();
     network.iter().for_each(|network| network.add_global_options(&mut command));
     command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
@@ -54,11 +65,13 @@ pub(super) async fn run(
     prepare_for_runtime(&order.groups);
     command.args(limit_options(order));
     add_variables(&mut command, &container, order, secrets)?;
+    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().doing("open its console")?;
+    command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
 
     fs::write(CREATED, &container.name)?;
     let podman = monitor.spawn(&mut command, Stdio::null())?;
-    let is_stopped = await_start(monitor, podman, network.as_mut(), &container.podman).await?;
+    let is_stopped = await_start(monitor, podman, network.as_mut(), &container).await?;
     delete(&variables_file(&container.podman, &container.name))?;
     let conmon = read_pid(CONMON_PID)?;
     let first = first_process(conmon)?;
@@ -70,16 +83,33 @@ pub(super) async fn run(
         return Err(error);
     }
     monitor.set_ready()?;
-    let running = RunningContainer {
+    let mut running = RunningContainer {
         conmon,
         first,
         network: network.and_then(|network| network.process()),
         stop: container.stop,
+        has_systemd: terminal.is_some(),
+        stop_again: None,
     };
     if is_stopped {
         running.stop();
     }
-    running.await_end(monitor, order).await
+    let outcome = running.await_end(monitor, order).await;
+    if let Some(terminal) = terminal {
+        terminal.drain();
+    }
+    outcome
+}
+
+/// Does what `ip netns add` does first. Podman does it too late for a container with a user namespace. Unless all mounts are
+/// shared, as under systemd, it then cannot tear down the network, and the old port forwards hide those of the next container.
+fn share_network_namespaces() -> io::Result<()> {
+    const DIRECTORY: &str = "/run/netns";
+    fs::create_dir_all(DIRECTORY)?;
+    let lock = File::open(DIRECTORY)?;
+    lock.lock()?;
+    let share = || mount_change(DIRECTORY, MountPropagationFlags::SHARED | MountPropagationFlags::REC);
+    Ok(share().or_else(|_| mount_bind_recursive(DIRECTORY, DIRECTORY).and_then(|()| share()))?)
 }
 
 /// Waits until Podman has started the container. Returns true if the container was asked to end meanwhile.
@@ -87,7 +117,7 @@ async fn await_start(
     monitor: &mut Monitor,
     child: Pid,
     mut network: Option<&mut NetworkSetup<'_>>,
-    podman: &Podman,
+    container: &ContainerOrder,
 ) -> io::Result<bool> {
     let deadline = Instant::now() + Podman::TIMEOUT;
     let mut is_stopped = false;
@@ -104,7 +134,7 @@ async fn await_start(
             },
             hook = NetworkSetup::hook_calls(network.as_deref()) => {
                 if let Some(network) = &mut network {
-                    network.connect(hook?, &podman.path).await?;
+                    network.connect(hook?, container).await?;
                 }
             }
         }
@@ -212,6 +242,9 @@ struct RunningContainer {
     /// The process that provides its network, if one does.
     network: Option<Pid>,
     stop: Stop,
+    has_systemd: bool,
+    /// The time at which the request to stop is repeated.
+    stop_again: Option<Instant>,
 }
 
 impl RunningContainer {
@@ -226,10 +259,10 @@ impl RunningContainer {
                 return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
             }
             tokio::select! {
-                event = monitor.next(None) => match event? {
-                    MonitorEvent::Stop => self.stop(),
+                event = monitor.next(self.stop_again) => match event? {
+                    MonitorEvent::Stop | MonitorEvent::Deadline => self.stop(),
                     MonitorEvent::Reload(signal) => self.signal(signal),
-                    MonitorEvent::Changed | MonitorEvent::Deadline => {}
+                    MonitorEvent::Changed => {}
                 },
                 () = ended(self.first.as_ref()) => {
                     // In version 1, the count is in the container's own group, which Podman is about to remove.
@@ -238,13 +271,27 @@ impl RunningContainer {
                 }
             }
         };
-        let outcome = outcome(status, out_of_memory || ran_out_of_memory(), order)?;
+        out_of_memory |= ran_out_of_memory();
+        let outcome = match outcome(status, out_of_memory, order)? {
+            // The kernel reports a reboot or a halt of a PID namespace as SIGHUP or SIGINT.
+            Outcome::Exited { code: 129 | 130, left } if self.has_systemd => Outcome::Exited { code: 0, left },
+            // systemd outlives the unit that the kernel has killed.
+            Outcome::Exited { code: 1.., .. } if self.has_systemd && out_of_memory => {
+                Outcome::OutOfMemory { limit: order.memory }
+            }
+            outcome => outcome,
+        };
         // conmon has had Podman remove the container.
         fs::remove_file(CREATED)?;
         Ok(outcome)
     }
 
-    fn stop(&self) {
+    fn stop(&mut self) {
+        if self.has_systemd {
+            // It is lost while the activation script runs.
+            self.stop_again = Some(Instant::now() + Duration::from_secs(5));
+            return self.signal(HALT);
+        }
         let signal = signal_number(self.stop.signal);
         match self.stop.to {
             StopTarget::Main => [signal, Signal::CONT].into_iter().for_each(|signal| self.signal(signal)),

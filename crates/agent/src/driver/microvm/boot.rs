@@ -46,7 +46,7 @@ impl BootFiles {
         files.tools = files.made_of(host, Source::Tools(program));
         let found = match &unit.run {
             Run::Container(container) => files.add_image(host, NodeImage::of(host, unit, system)?, container),
-            Run::Microvm(machine) if machine.modules.is_empty() => files.add_packages(host, machine),
+            Run::Microvm(machine) if !machine.is_nixos() => files.add_packages(host, machine),
             _ => files.add_closure(host, built_closure(unit, system)?.as_str()),
         };
         found.map(|()| files).map_err(NotStarted::for_now)

@@ -1,6 +1,8 @@
 use icefield_api::{RolloutPhase, SystemEntry, SystemState};
+use icefield_placement::ReplicaId;
 use icefield_spec::{Strategy, Timestamp, Wait};
 
+use super::base_views;
 use super::view::{BaseView, Member, NodeProgress};
 use crate::observe::Observations;
 use crate::state::{BaseStep, SwitchProgress};
@@ -8,15 +10,17 @@ use crate::{Command, State};
 
 /// Returns the new outcomes of nodes' systems, and the next step of each base that can go on.
 pub(in crate::reconcile) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
-    let Some(spec) = state.spec.as_deref().filter(|_| !state.bases.is_empty()) else { return Vec::new() };
     let mut commands = Vec::new();
-    for (name, base) in &spec.bases {
-        let Some(record) = state.bases.get(name) else { continue };
-        let view = BaseView::new(state, seen, name, base, record, now);
+    let mut has_advanced = false;
+    for view in base_views(state, seen, now) {
         commands.extend(view.members.iter().filter_map(|member| view.outcome(member)));
         if let Some(step) = view.step() {
+            // The other bases must first count the nodes that this step takes.
+            if matches!(step, BaseStep::Advance { .. }) && std::mem::replace(&mut has_advanced, true) {
+                continue;
+            }
             let seen = Some(state.version);
-            commands.push(Command::Base { at: now, base: name.clone(), to: Some(view.target()), seen, step });
+            commands.push(Command::Base { at: now, base: view.name.clone(), to: Some(view.target()), seen, step });
         }
     }
     commands
@@ -84,9 +88,12 @@ impl BaseView<'_> {
         }
         // An operator may have uncordoned the node since.
         let is_draining = self.state.nodes.get(member.node).is_some_and(|record| record.draining);
+        let must_stay = |replica: &ReplicaId| {
+            self.state.spec.as_deref().is_some_and(|spec| spec.is_interrupted_by_reboots(&replica.service))
+        };
         let is_empty = is_draining
-            && self.state.placed.on_node(member.node.as_str()).next().is_none()
-            && self.seen.node(member.node.as_str()).is_some_and(|observed| observed.replicas.is_empty());
+            && self.state.placed.on_node(member.node.as_str()).all(|(replica, _)| must_stay(replica))
+            && self.seen.node(member.node.as_str()).is_some_and(|observed| observed.replicas.keys().all(must_stay));
         is_empty.then(|| BaseStep::Permit { node: node() })
     }
 
@@ -126,22 +133,29 @@ impl BaseView<'_> {
         let has_passed = match self.record.rollout.phase {
             // A held rollout is only complete if no node took part in the trial.
             RolloutPhase::Held => self.count(NodeProgress::Through) == 0,
+            // Its nodes may be the canaries of other bases.
+            RolloutPhase::Trial => {
+                let trial = self.canaries();
+                self.count(NodeProgress::Through) == 0 || trial.left + trial.under_way == 0
+            }
             _ => true,
         };
         self.members.iter().all(passed) && (is_any || self.declared == 0) && has_passed
     }
 
     fn trial(&self) -> Option<BaseStep> {
-        let able = u32::try_from(self.able()).unwrap_or(u32::MAX);
+        let trial = self.canaries();
         let (share, wait) = match self.update.kind {
-            Strategy::Canary { share, wait } if !self.is_going_back() => (share.of(able) as usize, wait),
+            Strategy::Canary { share, wait } if !self.is_going_back() && !trial.has_passed => {
+                (share.of(u32::try_from(trial.nodes).unwrap_or(u32::MAX)) as usize, wait)
+            }
             _ => return Some(BaseStep::Proceed),
         };
-        let tried = self.count(NodeProgress::Through) + self.count(NodeProgress::UnderWay);
+        let tried = trial.through + trial.under_way;
         if tried < share {
             return self.advance(share - tried);
         }
-        if self.count(NodeProgress::UnderWay) > 0 || share == 0 {
+        if trial.under_way > 0 || share == 0 || trial.leader != Some(self.name) {
             return None;
         }
         match (self.record.rollout.phase, wait) {

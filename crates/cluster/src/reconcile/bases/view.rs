@@ -1,7 +1,10 @@
+use std::rc::Rc;
+
 use icefield_api::{RolloutPhase, RolloutState, SystemReport, SystemState};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Base, Millis, Name, Revision, Timestamp, Update};
+use icefield_spec::{FleetNode, Millis, Name, Revision, Timestamp, Update};
 
+use super::fleet::FleetRollout;
 use crate::State;
 use crate::observe::Observations;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
@@ -45,30 +48,29 @@ pub(crate) struct Member<'a> {
 pub(crate) struct BaseView<'a> {
     pub(super) state: &'a State,
     pub(super) seen: &'a Observations,
-    pub(super) name: &'a Name,
+    pub(crate) name: &'a Name,
     pub(super) update: Update,
-    pub(super) record: &'a BaseRecord,
+    pub(crate) record: &'a BaseRecord,
     pub(super) members: Vec<Member<'a>>,
     /// The number of declared nodes.
     pub(super) declared: usize,
     pub(super) now: Timestamp,
+    pub(super) fleet: Rc<FleetRollout<'a>>,
 }
 
 impl<'a> BaseView<'a> {
-    pub(crate) fn new(
+    /// Returns the view of the base with the declared `nodes`; `None` if it has no system.
+    pub(super) fn new(
         state: &'a State,
         seen: &'a Observations,
         name: &'a Name,
-        base: &'a Base,
-        record: &'a BaseRecord,
+        nodes: &[FleetNode<'a>],
         now: Timestamp,
-    ) -> Self {
-        let fleet = state.spec.iter().flat_map(|spec| spec.fleet());
-        let own = fleet.filter(|node| node.machine.base.as_ref() == Some(name));
-        let mut declared = 0;
+    ) -> Option<Self> {
+        let base = state.spec.as_deref()?.bases.get(name)?;
+        let record = state.bases.get(name)?;
         let mut members = Vec::new();
-        for node in own {
-            declared += 1;
+        for node in nodes {
             let Some((view, of)) = state.nodes.get_key_value(&node.name).filter(|(_, of)| !of.removed) else {
                 continue;
             };
@@ -87,14 +89,48 @@ impl<'a> BaseView<'a> {
                 _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
                 _ => NodeProgress::Old,
             };
-            let zone = state.labels(&node).get(ZONE).cloned().unwrap_or_default();
+            let zone = state.labels(node).get(ZONE).cloned().unwrap_or_default();
             members.push(Member { node: view, zone, asked, report, progress });
         }
-        Self { state, seen, name, update: base.update(), record, members, declared, now }
+        Some(Self {
+            state,
+            seen,
+            name,
+            update: base.update(),
+            record,
+            members,
+            declared: nodes.len(),
+            now,
+            fleet: Rc::default(),
+        })
     }
 
     pub(crate) fn count(&self, progress: NodeProgress) -> usize {
         self.members.iter().filter(|member| member.progress == progress).count()
+    }
+
+    /// Returns the number of nodes that an apply waits for.
+    pub(crate) fn pending(&self) -> usize {
+        if self.members.is_empty() {
+            return self.declared;
+        }
+        self.count(NodeProgress::Old) + self.count(NodeProgress::UnderWay) + self.count(NodeProgress::Unknown)
+    }
+
+    /// Returns the nodes that run another system, and that the rollout does not wait for, each with the reason.
+    pub(crate) fn left_behind(&self) -> impl Iterator<Item = (&'a Name, &'static str)> {
+        self.members.iter().filter_map(|member| {
+            let running = member.report.and_then(|report| report.running.as_ref());
+            let reason = match member.progress {
+                NodeProgress::Held => "was rolled back",
+                NodeProgress::Away => "is lost",
+                NodeProgress::Through if running.is_some_and(|system| *system != self.record.target) => {
+                    "was switched by hand"
+                }
+                _ => return None,
+            };
+            Some((member.node, reason))
+        })
     }
 
     /// Returns the number of nodes that can switch systems.

@@ -39,6 +39,16 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
             None => format!("waits for {node} to take it up"),
         });
     }
+    if let Some(other) = view.stopped_by() {
+        return Some(format!("waits for base {other}, which was changed together with it"));
+    }
+    if let Some(node) = view.fleet.moving.keys().next() {
+        return Some(format!("waits for {node} to finish its switch"));
+    }
+    let mut old = view.members.iter().filter(|member| member.progress == NodeProgress::Old);
+    if let Some(member) = old.find(|member| !view.keeps_quorum(member.node, &[])) {
+        return Some(format!("waits for more servers: without {}, they would lose their quorum", member.node));
+    }
     if !view.seen.health().held.is_empty() {
         return Some("waits for the nodes that went silent together to answer or to be declared lost".into());
     }

@@ -1,19 +1,21 @@
 use std::collections::BTreeSet;
 
+use icefield_api::{RolloutState, SystemState};
 use icefield_spec::Name;
 
 use super::view::{BaseView, Member, NodeProgress};
 
 /// The choice of the next nodes.
 ///
-/// The rules: nodes switch zone by zone, and no more than `max_unavailable` at once. None switch while nodes are held,
+/// The rules: nodes switch zone by zone, and no more than `max_unavailable` in the whole fleet at once.
+/// None switch while nodes are held,
 /// because then the network has probably failed. A node without recent heartbeats may still be switching to an earlier
 /// system, so it counts against the limit. A node that runs the target system already, or is still switching to an
 /// earlier one, can be asked at any time.
 impl BaseView<'_> {
     /// Returns up to `most` nodes that are next.
     pub(super) fn next(&self, most: usize) -> Vec<Name> {
-        if !self.seen.health().held.is_empty() {
+        if !self.seen.health().held.is_empty() || self.stopped_by().is_some() {
             return Vec::new();
         }
         let old: Vec<&Member<'_>> = self.members.iter().filter(|member| member.progress == NodeProgress::Old).collect();
@@ -32,12 +34,39 @@ impl BaseView<'_> {
         // The next zone waits for its nodes without recent heartbeats, until they are back or lost.
         let left =
             self.members.iter().filter(|member| matches!(member.progress, NodeProgress::Old | NodeProgress::Unknown));
-        let zone = zones.first().copied().or_else(|| left.map(|member| member.zone.as_str()).min());
+        let zone = zones
+            .first()
+            .copied()
+            .or(self.fleet.zones.first().map(String::as_str))
+            .or_else(|| left.map(|member| member.zone.as_str()).min());
         let down = |member: &&Member<'_>| member.progress == NodeProgress::Unknown || self.may_be_moving(member);
-        let down = self.members.iter().filter(down).count();
-        let spared = (self.update.max_unavailable as usize).saturating_sub(down).min(most);
-        let of_zone = old.iter().filter(|member| Some(member.zone.as_str()) == zone);
-        of_zone.take(spared).map(|member| member.node.clone()).collect()
+        let down: BTreeSet<&Name> = self
+            .members
+            .iter()
+            .filter(down)
+            .map(|member| member.node)
+            .chain(self.fleet.moving.keys().copied())
+            .collect();
+        let limit = self.fleet.moving.values().copied().fold(self.update.max_unavailable, u32::min);
+        let spared = (limit as usize).saturating_sub(down.len()).min(most);
+        let mut chosen = Vec::new();
+        for member in old.iter().filter(|member| Some(member.zone.as_str()) == zone) {
+            if chosen.len() < spared && self.keeps_quorum(member.node, &chosen) {
+                chosen.push(member.node.clone());
+            }
+        }
+        chosen
+    }
+
+    /// Returns true if a node counts against the limits of other bases. One that has failed or is overdue must not stop them for ever.
+    pub(super) fn blocks_others(&self, member: &Member<'_>) -> bool {
+        let has_failed =
+            member.report.is_some_and(|report| matches!(report.state, SystemState::RolledBack | SystemState::Failed));
+        let rollout = &self.record.rollout;
+        let is_watched = member.progress == NodeProgress::UnderWay
+            && rollout.state != RolloutState::Failed
+            && rollout.paused.is_none();
+        is_watched || self.may_be_moving(member) && !has_failed && !self.is_too_late(member)
     }
 
     /// Returns true if a node runs the target system without having been asked.

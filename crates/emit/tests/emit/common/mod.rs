@@ -77,7 +77,7 @@ pub(crate) const SHOP: &str = r#"{
 /// The services that need NixOS.
 const NIXOS: &str = r#"{
     "grafana": {"replicas": 1, "unit": {
-      "run": {"kind": "nixos", "modules": [{"name": "grafana.nix", "text": "{ config, ... }:\n{\n  services.grafana.settings.server.http_port = config.icefield.services.grafana.replicas.\"0\".ports.http;\n}\n"}]},
+      "run": {"kind": "nixos", "ephemeral": true, "publish": {"http": 80}, "modules": [{"name": "grafana.nix", "text": "{\n  services.grafana.settings.server.http_port = 80;\n}\n"}]},
       "cpu": "100m", "memory": "128MiB", "ports": {"http": {"fixed": 3000}}}},
     "vault": {"replicas": 1, "unit": {
       "run": {"kind": "microvm", "modules": [{"name": "guests/vault.nix", "text": "{ services.vault.enable = true; }\n"}]},

@@ -27,7 +27,12 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
         for id in plan.replicas.keys() {
             let unit = &plan.unit(id).expect("it is planned").unit;
             let unit_name = format!("icefield-{}@{}", id.service, id.index);
-            let (command, variables) = expected(&plan, id);
+            let mut listening = plan.clone();
+            if plan.address == plan.node.as_str() {
+                // NixOS resolves its own host name to a loopback address.
+                listening.address = "0.0.0.0".into();
+            }
+            let (command, variables) = expected(&listening, id);
             let found = &services[&unit_name];
             let exec_start = || split(found["serviceConfig"]["ExecStart"].as_str().unwrap_or_default(), true);
             let argv = match &unit.run {
@@ -59,7 +64,13 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
                     // NixOS writes the command.
                     Vec::new()
                 }
-                Run::Package { .. } | Run::Nixos { .. } | Run::Microvm { .. } | Run::Gateway {} | Run::Mesh {} => {
+                Run::Nixos(_) => {
+                    let container = format!("container@{}-{}", id.service, id.index);
+                    assert_eq!(services[&container]["serviceConfig"]["MemoryMax"], unit.memory.get());
+                    units.insert(container);
+                    continue;
+                }
+                Run::Package { .. } | Run::Microvm { .. } | Run::Gateway {} | Run::Mesh {} => {
                     continue;
                 }
             };
@@ -207,7 +218,9 @@ fn endpoints_of_used_services_are_in_etc() {
 fn modules_and_guests_know_their_replica() {
     let nix = Nix::of(&emitted(Target::Nix));
     let config = nix.node("metal-2");
-    assert_eq!(config["services"]["grafana"]["settings"]["server"]["http_port"], 3000);
+    let container = &config["containers"]["grafana-0"];
+    assert_eq!(container["forwardPorts"], json!([{"containerPort": 80, "hostPort": 3000, "protocol": "tcp"}]));
+    assert_eq!(container["config"]["systemd"]["globalEnvironment"]["PORT_HTTP"], "80");
     let guest = &config["microvm"]["vms"]["vault-0"]["config"];
     assert_eq!(guest["microvm"]["vcpu"], 2);
     assert_eq!(guest["microvm"]["mem"], 600);
@@ -326,7 +339,11 @@ fn the_module_system_of_nixpkgs_agrees() {
 
 fn sorted(value: &Value) -> Value {
     match value {
-        Value::Object(fields) => fields.iter().map(|(name, field)| (name.clone(), sorted(field))).collect(),
+        Value::Object(fields) => {
+            // NixOS gives each unit this option, even if nobody defines it.
+            let defined = fields.iter().filter(|(name, field)| *name != "environment" || **field != json!({}));
+            defined.map(|(name, field)| (name.clone(), sorted(field))).collect()
+        }
         Value::Array(items) => {
             let mut items: Vec<Value> = items.iter().map(sorted).collect();
             items.sort_by_key(Value::to_string);

@@ -83,7 +83,7 @@ pub(crate) struct AgentArgs {
     allow_cloud_metadata: bool,
     /// Switch this node to the NixOS system of its base with this profile (/nix/var/nix/profiles/system on a NixOS host).
     /// Without it, the agent does not change the node's system
-    #[arg(long, value_name = "PROFILE", help_heading = "NixOS system of the node")]
+    #[arg(long, env = "ICEFIELD_SYSTEM_PROFILE", value_name = "PROFILE", help_heading = "NixOS system of the node")]
     system_profile: Option<PathBuf>,
     /// The folder with the links current-system and booted-system
     #[arg(
@@ -123,7 +123,7 @@ pub(crate) struct AgentArgs {
     /// Neither fetch closures from other nodes nor serve them any
     #[arg(long, help_heading = "Nix")]
     no_peers: bool,
-    /// Run services as units of this systemd: those of NixOS modules, which need it, and those of packages that Nix built.
+    /// Run nix() services as units of this systemd.
     /// `user` is the systemd of the agent's own user
     #[arg(long, env = "ICEFIELD_SYSTEMD", value_name = "MANAGER", value_enum, help_heading = "Services in systemd")]
     systemd: Option<Manager>,
@@ -290,7 +290,7 @@ fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError>
 fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
     let profile = arguments.system_profile.clone()?;
     let mut environment = base_environment();
-    environment.extend(std::env::vars().filter(|(name, _)| name.starts_with("NIX_") || name == "LOCALE_ARCHIVE"));
+    environment.extend(std::env::vars().filter(|(name, _)| name.starts_with("NIX_")));
     // The switch may restart the agent. It runs in a unit of its own, so that it survives that; `--pipe` connects its output to
     // the file that the agent gives it.
     let apart = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];

@@ -52,7 +52,7 @@ enum GitCommand {
     },
     /// Builds a commit within a sandbox
     #[command(hide = true)]
-    Build(BuildArguments),
+    Build(Box<BuildArguments>),
 }
 
 /// A key that has reached the system's sshd.
@@ -108,7 +108,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         GitCommand::Build(build) => {
             let mut job = String::new();
             std::io::stdin().read_to_string(&mut job)?;
-            Ok(push::work(serde_json::from_str::<push::BuildJob>(&job).map_err(std::io::Error::other)?, build))
+            Ok(push::work(serde_json::from_str::<push::BuildJob>(&job).map_err(std::io::Error::other)?, *build))
         }
     }
 }

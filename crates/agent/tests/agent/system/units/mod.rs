@@ -1,7 +1,6 @@
 //! Tests replicas that run as units of a real systemd.
 
 pub(crate) mod programs;
-pub(crate) mod trees;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +9,6 @@ use std::path::{Path, PathBuf};
 use icefield_agent::{AgentConfig, NixConfig, SystemdConfig};
 use icefield_lab::write_script;
 use icefield_spec::{Bytes, Cpu, Millis, NixSource, Run, Unit};
-use serde_json::{Value, json};
 
 use crate::fixture::Fixture;
 use crate::systemd::Systemd;
@@ -56,24 +54,6 @@ fn program(fixture: &Fixture, folder: &str, script: &str, command: &[&str]) -> U
     fs::write(closure.join("lib/systemd/system/icefield-web@.service"), text).unwrap();
     let command = command.iter().map(|word| (*word).to_owned()).collect();
     unit_of(Run::Nix { package: NixSource::Reference("web".into()), command, closures: closures(&closure) })
-}
-
-/// Returns a `nixos(…)` service with these units. Those in `wanted` start with the system.
-fn modules(fixture: &Fixture, folder: &str, units: &[(&str, &str)], wanted: &[&str], more: &Value) -> Unit {
-    let store = fixture.path(folder);
-    fs::create_dir_all(&store).unwrap();
-    let mut all = json!({"units": {}});
-    for (name, text) in units {
-        fs::write(store.join(name), text).unwrap();
-        all["units"][name] = json!({"text": text, "path": store.join(name), "wanted": wanted.contains(name)});
-    }
-    for (key, value) in more.as_object().unwrap() {
-        all[key] = value.clone();
-    }
-    fs::create_dir_all(fixture.path("store")).unwrap();
-    let manifest = fixture.path("store").join(format!("{HASH}-{folder}"));
-    fs::write(&manifest, all.to_string()).unwrap();
-    unit_of(Run::Nixos { modules: Vec::new(), nixpkgs: None, closures: closures(&manifest) })
 }
 
 fn log(fixture: &Fixture, replica: &str) -> String {

@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use icefield_agent::{AgentConfig, ServiceUsers, Shutdown};
+use icefield_agent::{AgentConfig, ServiceUsers, Shutdown, SystemdConfig};
 use icefield_api::ReplicaState;
 use icefield_lab::require;
 
 use super::{Silence, config, log, node, program};
-use crate::fixture::{check, exec, free_port, runs, signal, until};
+use crate::fixture::{Fixture, check, exec, free_port, runs, signal, until};
 use crate::runner::tests;
 
 tests![
@@ -18,6 +18,8 @@ tests![
     units_outlive_their_agent,
     what_systemd_does_not_tell_of_goes_on,
     drift_is_healed_and_told,
+    a_lost_stop_request_is_repeated,
+    a_missing_manager_is_reported,
 ];
 
 async fn a_program_is_the_unit_of_its_closure() {
@@ -30,7 +32,7 @@ async fn a_program_is_the_unit_of_its_closure() {
     let beat = fixture.cluster.heartbeat(|_| true).await;
     assert_eq!(
         crate::fixture::plain_drivers(&beat),
-        ["exec", "package", "nix", "nixos", "gateway", "mesh", "user:*", "groups", "capabilities"]
+        ["exec", "package", "nix", "gateway", "mesh", "user:*", "groups", "capabilities"]
     );
     let service = format!("icefield-n1-web-{}@3.service", old.revision().short());
     let target = format!("icefield-n1-web-3-{}.target", old.revision().short());
@@ -188,4 +190,25 @@ async fn drift_is_healed_and_told() {
     let reported = "restarted after: it has ended, and runs again: someone else started it";
     assert_eq!(report.message.as_deref(), Some(reported));
     assert_eq!(systemd.property(&service, "MainPID"), report.pid.unwrap().to_string());
+}
+
+async fn a_lost_stop_request_is_repeated() {
+    let (fixture, systemd) = node().await;
+    fixture.want(1, &[("web/0", &program(&fixture, "s", "exec sleep 1000", &["web"]))]);
+    fixture.healthy("web/0").await;
+    let silence = Silence::of(&systemd);
+    fixture.want(2, &[]);
+    fixture.report("web/0", |report| report.state == ReplicaState::Stopping).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    drop(silence);
+    fixture.gone("web/0").await;
+    assert!(systemd.units().is_empty(), "{:?}", systemd.units());
+}
+
+async fn a_missing_manager_is_reported() {
+    let mut fixture = Fixture::new().await;
+    fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
+    fixture.start_with(config(&fixture, SystemdConfig::user(fixture.path("nothing")))).await;
+    let message = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await.message.unwrap_or_default();
+    assert!(message.contains("no service runs under systemd here (--systemd user)"), "{message}");
 }

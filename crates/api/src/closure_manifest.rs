@@ -1,0 +1,39 @@
+use std::collections::BTreeMap;
+
+use icefield_spec::{BootSettings, StorePath};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The contents of a closure in the cluster's cache. The archive (NAR) of each path is a package, named by its hash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClosureManifest {
+    /// The path that specs name.
+    pub root: StorePath,
+    /// That path and all that it needs.
+    pub paths: BTreeMap<StorePath, ManifestPath>,
+    /// The boot settings, if it is the system of a base.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<BootSettings>,
+}
+
+/// A store path of a closure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ManifestPath {
+    /// The SHA-256 of its NAR, as Nix prints it.
+    pub nar_hash: String,
+    /// The size of its NAR, in bytes.
+    pub nar_size: u64,
+    /// The paths that it refers to.
+    pub references: Vec<StorePath>,
+}
+
+/// The response to the publication of a closure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClosureProgress {
+    /// The version of the response's format.
+    pub schema: u32,
+    /// The paths that must be sent before the request is repeated. Without any, the closure is published.
+    pub missing: Vec<StorePath>,
+}

@@ -1,0 +1,135 @@
+//! The limits that hold across bases, so that a fleet with one base per host rolls out as carefully as a pool.
+//!
+//! The bases that one apply has changed are a *batch*. A failure or a pause of one stops the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use icefield_api::{RolloutPhase, RolloutState, StateVersion};
+use icefield_spec::{FleetNode, Name, Strategy, Timestamp};
+
+use super::view::{BaseView, NodeProgress};
+use crate::State;
+use crate::observe::Observations;
+
+/// The state of all bases together.
+#[derive(Debug, Default)]
+pub(super) struct FleetRollout<'a> {
+    /// The nodes that may be switching, each with its base's `max_unavailable`.
+    pub(super) moving: BTreeMap<&'a Name, u32>,
+    /// The zones of those nodes.
+    pub(super) zones: BTreeSet<String>,
+    batches: BTreeMap<StateVersion, Batch<'a>>,
+}
+
+#[derive(Debug, Default)]
+struct Batch<'a> {
+    /// A base that has failed, is paused or is held.
+    stopped_by: Option<&'a Name>,
+    /// The trial of the bases that are too small for one of their own.
+    trial: Trial<'a>,
+}
+
+/// The canary phase of one base, or of several.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Trial<'a> {
+    /// The number of nodes that can take part.
+    pub(super) nodes: usize,
+    pub(super) through: usize,
+    pub(super) under_way: usize,
+    /// The number of nodes that still have to switch.
+    pub(super) left: usize,
+    /// The first base with a node that is through. It holds for all.
+    pub(super) leader: Option<&'a Name>,
+    pub(super) has_passed: bool,
+}
+
+impl<'a> Trial<'a> {
+    fn add(&mut self, view: &BaseView<'a>) {
+        let through = view.count(NodeProgress::Through);
+        self.nodes += view.able();
+        self.through += through;
+        self.under_way += view.count(NodeProgress::UnderWay);
+        self.left += view.count(NodeProgress::Old) + view.count(NodeProgress::Unknown);
+        if through > 0 {
+            self.leader = self.leader.or(Some(view.name));
+            self.has_passed |= !view.is_trial() && !view.has_failed();
+        }
+    }
+}
+
+/// Returns a view of each base that has a system, by name.
+pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Timestamp) -> Vec<BaseView<'a>> {
+    let Some(spec) = state.spec.as_deref() else { return Vec::new() };
+    if state.bases.is_empty() {
+        return Vec::new();
+    }
+    let mut nodes = BTreeMap::<&Name, Vec<FleetNode<'_>>>::new();
+    for node in spec.fleet() {
+        if let Some(base) = &node.machine.base {
+            nodes.entry(base).or_default().push(node);
+        }
+    }
+    let view = |name| BaseView::new(state, seen, name, nodes.get(name).map_or(&[], Vec::as_slice), now);
+    let mut views: Vec<BaseView<'a>> = spec.bases.keys().filter_map(view).collect();
+    let mut fleet = FleetRollout::default();
+    for view in &views {
+        for member in view.members.iter().filter(|member| view.blocks_others(member)) {
+            fleet.moving.insert(member.node, view.update.max_unavailable);
+            fleet.zones.insert(member.zone.clone());
+        }
+        let batch = fleet.batches.entry(view.record.batch).or_default();
+        let rollout = &view.record.rollout;
+        let rests = rollout.is_under_way() && (rollout.paused.is_some() || rollout.phase == RolloutPhase::Held);
+        if view.has_failed() || rests && batch.stopped_by.is_none() {
+            batch.stopped_by = Some(view.name);
+        }
+        if view.shares_trial() {
+            batch.trial.add(view);
+        }
+    }
+    let fleet = Rc::new(fleet);
+    views.iter_mut().for_each(|view| view.fleet = Rc::clone(&fleet));
+    views
+}
+
+impl<'a> BaseView<'a> {
+    fn has_failed(&self) -> bool {
+        matches!(self.record.rollout.state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack)
+    }
+
+    /// True if all of its nodes would be canaries.
+    fn shares_trial(&self) -> bool {
+        let able = u32::try_from(self.able()).unwrap_or(u32::MAX);
+        matches!(self.update.kind, Strategy::Canary { share, .. } if share.of(able) >= able)
+    }
+
+    /// Returns the trial that this base takes part in.
+    pub(super) fn canaries(&self) -> Trial<'a> {
+        if self.shares_trial() {
+            return self.fleet.batches[&self.record.batch].trial;
+        }
+        let mut own = Trial::default();
+        own.add(self);
+        own
+    }
+
+    /// Returns the other base of its batch for which this one starts no further node.
+    pub(crate) fn stopped_by(&self) -> Option<&'a Name> {
+        let other = self.fleet.batches[&self.record.batch].stopped_by?;
+        (other != self.name && self.record.rollout.state == RolloutState::Progressing).then_some(other)
+    }
+
+    /// True if the servers keep their quorum while `node` and the `chosen` ones switch. A server runs on the node with its name.
+    pub(super) fn keeps_quorum(&self, node: &Name, chosen: &[Name]) -> bool {
+        let voters: BTreeMap<_, _> = self.seen.servers().iter().filter(|(_, server)| server.votes).collect();
+        // The new system may be what repairs a server.
+        if !voters.get(node).is_some_and(|server| server.answers()) {
+            return true;
+        }
+        let stays = |name: &Name| name != node && !self.fleet.moving.contains_key(name) && !chosen.contains(name);
+        let available = voters.iter().filter(|(name, server)| server.answers() && stays(name)).count();
+        // One or two servers cannot keep a quorum, and take turns.
+        available >= (voters.len() / 2 + 1).min(voters.len() - 1)
+    }
+}

@@ -1,0 +1,115 @@
+//! Rollouts of a fleet with one base for each host, as `import` declares it.
+
+use std::cell::Cell;
+
+use icefield_api::{ClusterVersion, RolloutState, ServerPresence};
+use icefield_spec::{Base, Millis, Spec, Update};
+
+use crate::declare::{name, web};
+use crate::system::system;
+use crate::world::World;
+
+const NODES: u32 = 7;
+
+fn fleet(version: &str) -> Spec {
+    let mut spec = web(NODES, "v1", 1);
+    let update = Update {
+        healthy_for: Millis::new(1_000),
+        deadline: Millis::new(10_000),
+        max_unavailable: 3,
+        ..Base::default().update()
+    };
+    for (host, node) in &mut spec.nodes {
+        node.machine.base = Some(host.clone());
+        spec.bases.insert(
+            host.clone(),
+            Base { system: Some(system(version)), update: Some(update.clone()), ..Base::default() },
+        );
+    }
+    spec
+}
+
+fn done(world: &World) -> usize {
+    world.state.bases.values().filter(|base| base.rollout.state == RolloutState::Done).count()
+}
+
+fn switching(world: &World) -> Vec<&str> {
+    let open = world.agents.iter().filter(|(_, agent)| agent.system.as_ref().is_some_and(|system| system.is_open()));
+    open.map(|(node, _)| node.as_str()).collect()
+}
+
+fn settled() -> World {
+    let mut world = World::new(NODES);
+    world.agents.values_mut().for_each(|agent| agent.system = Some(Default::default()));
+    world.apply(&fleet("v1"));
+    world.until(120_000, |world| done(world) == 7 && world.is_settled());
+    world
+}
+
+/// Makes n2, n3 and n4 the servers.
+fn survey(world: &mut World, down: Option<&str>) {
+    let presence =
+        |server| (Some(server) != down).then_some(ServerPresence { supports: ClusterVersion::SUPPORTED, disk: None });
+    world.seen.survey(["n2", "n3", "n4"].map(|server| (name(server), true, presence(server))), world.time());
+}
+
+#[test]
+fn max_unavailable_counts_across_bases_and_servers_take_turns() {
+    let mut world = settled();
+    survey(&mut world, None);
+    world.apply(&fleet("v2"));
+    let most = Cell::new(0);
+    world.until(120_000, |world| {
+        let nodes = switching(world);
+        assert!(nodes.iter().filter(|node| ["n2", "n3", "n4"].contains(node)).count() <= 1, "{nodes:?}");
+        most.set(most.get().max(nodes.len()));
+        done(world) == 7
+    });
+    assert_eq!(most.get(), 3);
+}
+
+#[test]
+fn a_failed_canary_stops_the_other_bases_until_the_next_change() {
+    let mut world = settled();
+    world.apply(&fleet("bad"));
+    world.run(90_000);
+    let tried =
+        world.state.systems.values().filter(|history| history.iter().any(|entry| entry.system == system("bad")));
+    assert_eq!(tried.count(), 1);
+    assert!(world.status().bases.iter().all(|base| base.rollout.state != RolloutState::Done));
+    world.apply(&fleet("v2"));
+    world.until(120_000, |world| done(world) == 7);
+}
+
+#[test]
+fn no_server_switches_while_another_is_down() {
+    let mut world = settled();
+    survey(&mut world, Some("n4"));
+    world.apply(&fleet("v2"));
+    world.run(90_000);
+    let waiting = world.state.bases.iter().filter(|(_, base)| base.rollout.state != RolloutState::Done);
+    assert_eq!(waiting.map(|(base, _)| base.as_str()).collect::<Vec<_>>(), ["n2", "n3"]);
+    survey(&mut world, None);
+    world.until(120_000, |world| done(world) == 7);
+}
+
+#[test]
+fn a_node_on_another_system_is_never_a_success() {
+    let mut world = settled();
+    world.agents.get_mut("n1").unwrap().system.as_mut().unwrap().report.running = Some(system("manual"));
+    world.until(10_000, |world| world.status().bases[0].outcome() == RolloutState::Failed);
+    assert!(world.status().bases[0].rollout.message.ends_with("n1 was switched by hand"));
+
+    world.agents.remove("n2");
+    world.until(120_000, |world| world.state.nodes["n2"].lost);
+    let mut spec = fleet("v2");
+    let mut absent = spec.nodes["n7"].clone();
+    absent.machine.base = Some(name("n8"));
+    spec.nodes.insert(name("n8"), absent);
+    spec.bases.insert(name("n8"), spec.bases["n7"].clone());
+    world.apply(&spec);
+    world.run(60_000);
+    let bases = world.status().bases;
+    let open = bases.iter().filter(|base| base.outcome() != RolloutState::Done || base.pending > 0);
+    assert_eq!(open.map(|base| base.name.as_str()).collect::<Vec<_>>(), ["n2", "n8"]);
+}

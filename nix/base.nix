@@ -1,0 +1,75 @@
+# What Icefield adds to the system of every base: the agent, which finds its node's identity at run time.
+{
+  # `{ path, system }` of the program that builds the base.
+  program,
+  # The format of the image that its nodes boot from, or null.
+  format,
+  # True for a configuration of the user's flake or hive, whose defaults must stay as they are.
+  isImported,
+  # The fixed TCP ports of services.
+  fixedPorts,
+}:
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  inherit (config.networking) firewall;
+  inherit (pkgs.stdenv.hostPlatform) system;
+
+  # Unless the program is static, it is made to use the libraries of this system.
+  package = pkgs.stdenv.mkDerivation {
+    name = "icefield";
+    src =
+      lib.throwIf (program.system != null && program.system != system)
+        "this icefield runs on ${program.system}, not on ${system}: import nixosModules.default of Icefield's flake, or set services.icefield.package"
+        program.path;
+    dontUnpack = true;
+    nativeBuildInputs = [ pkgs.autoPatchelfHook ];
+    buildInputs = [ pkgs.stdenv.cc.cc.lib ];
+    installPhase = "install -D -m 755 $src $out/bin/icefield";
+    doInstallCheck = true;
+    installCheckPhase = "$out/bin/icefield --version";
+  };
+
+  opens =
+    port: rules:
+    lib.elem port rules.allowedTCPPorts || lib.any (range: range.from <= port && port <= range.to) rules.allowedTCPPortRanges;
+  closed = lib.filter (port: !lib.any (opens port) ([ firewall ] ++ lib.attrValues firewall.interfaces)) fixedPorts;
+in
+{
+  _file = "Icefield's base.nix";
+
+  imports = [ ./module.nix ] ++ lib.optional (format != null) ./image.nix ++ lib.optional (!isImported) ./state-version.nix;
+
+  services.icefield = {
+    enable = true;
+    agent.enable = true;
+    package = lib.mkOverride 1400 package;
+    openFirewall = lib.mkDefault true;
+  };
+
+  # Many nodes share this system, and each keeps its own name.
+  networking.hostName = lib.mkIf (!isImported) (lib.mkOverride 1400 "");
+
+  assertions =
+    map
+      (unit: {
+        assertion = config.systemd.units.${unit}.enable or false && config.systemd.units.${unit}.wantedBy != [ ];
+        message = "A base must start ${unit}: without it, a node could not leave this system again.";
+      })
+      [
+        "icefield-agent.service"
+        "icefield-rollback.timer"
+      ];
+
+  warnings =
+    lib.optional (!isImported && !config.services.openssh.enable)
+      "This base has no SSH server; switching to it stops the one that its nodes have now."
+    ++ lib.optional (firewall.enable && firewall.trustedInterfaces == [ "lo" ] && closed != [ ])
+      "The firewall closes these fixed ports of services: ${toString closed}. If they run here, add them to networking.firewall.allowedTCPPorts."
+    ++ lib.optional (config.deployment.keys or { } != { })
+      "Icefield does not upload deployment.keys. Run `colmena upload-keys` after each reboot, or use sops-nix or agenix.";
+}

@@ -1,0 +1,57 @@
+# shellcheck shell=sh
+# The first process of a NixOS container: it moves onto the state volume, connects systemd to Icefield, and boots the system.
+#
+#   container-init.sh STORE INIT [VARIABLE]...
+#
+# The agent provides /dev/console, /run, /volumes, the closure in STORE, and the values of the VARIABLEs.
+set -eu
+store=$1 init=$2
+shift 2
+
+# Without the volume, this directory is discarded with the container.
+mkdir -p /volumes/state/root /sysroot
+mount --bind /volumes/state/root /sysroot
+mkdir -p /sysroot/etc
+rm -f /sysroot/etc/resolv.conf
+cat /etc/resolv.conf >/sysroot/etc/resolv.conf
+
+# The runtime mounts cgroups read-only, and in the node's version.
+umount -l /sys/fs/cgroup
+mount -t cgroup2 -o nosuid,nodev,noexec cgroup2 /sys/fs/cgroup
+
+for directory in /dev /proc /run /sys /volumes "$store"; do
+  mkdir -p "/sysroot$directory"
+  mount --rbind "$directory" "/sysroot$directory"
+done
+cd /sysroot
+mkdir run/old-root
+pivot_root . run/old-root
+umount -l /run/old-root
+rmdir /run/old-root
+# systemd leaves this to the container manager, and needs it for the credentials of units.
+mount --make-rshared /
+
+mkdir -p /run/icefield /run/systemd/system/service.d /run/systemd/system.conf.d /run/systemd/journald.conf.d
+# Only the names are written down, since some values are secrets.
+printf '%s\n' '[Service]' "PassEnvironment=$*" >/run/systemd/system/service.d/icefield.conf
+printf '%s\n' '[Manager]' ShowStatus=no LogColor=no >/run/systemd/system.conf.d/icefield.conf
+printf '%s\n' '[Journal]' ForwardToConsole=yes Storage=volatile RuntimeMaxUse=16M >/run/systemd/journald.conf.d/icefield.conf
+# The console is the replica's log, and the kernel's file systems are the node's.
+for unit in console-getty.service dev-hugepages.mount sys-fs-fuse-connections.mount sys-kernel-config.mount \
+  sys-kernel-debug.mount sys-kernel-tracing.mount systemd-journald-audit.socket; do
+  mkdir "/run/systemd/system/$unit.d"
+  printf '%s\n' '[Unit]' 'ConditionVirtualization=!container' >"/run/systemd/system/$unit.d/icefield.conf"
+done
+
+cat >/run/icefield/check-units <<'END'
+#!/bin/sh
+state=$(systemctl is-system-running --wait)
+# A unit that crashes slowly enough is restarted for ever, and never counts as failed.
+failed=$(systemctl list-units --state=failed,auto-restart --plain --no-legend | while read -r unit _; do echo "$unit"; done)
+[ -z "$failed" ] || { echo failed units: $failed >&2; exit 1; }
+[ "$state" = running ] || { echo "systemd is ${state:-not running}" >&2; exit 1; }
+END
+chmod +x /run/icefield/check-units
+
+export container=podman TERM=dumb
+exec "$init"

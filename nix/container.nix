@@ -1,0 +1,43 @@
+# Makes a NixOS system the container of a nixos() service.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+{
+  imports = [ ./state-version.nix ];
+
+  boot.isContainer = true;
+  boot.tmp.cleanOnBoot = lib.mkDefault true;
+  # The runtime has mounted these.
+  boot.specialFileSystems = lib.genAttrs [ "/dev" "/dev/pts" "/dev/shm" "/proc" "/run" ] (_: {
+    enable = false;
+  });
+
+  # A new version is a new container.
+  nix.enable = lib.mkDefault false;
+  system.switch.enable = lib.mkDefault false;
+  documentation.enable = lib.mkDefault false;
+  systemd.oomd.enable = lib.mkDefault false;
+
+  # The node sets up the network, and forwards only the declared ports.
+  networking.useDHCP = false;
+  networking.useHostResolvConf = false;
+  networking.resolvconf.enable = false;
+  networking.firewall.enable = lib.mkForce false;
+
+  # Nobody logs in.
+  users.allowNoPasswordLogin = true;
+
+  system.build.icefieldContainer = pkgs.writeTextFile {
+    name = "nixos-container-${config.system.name}";
+    destination = "/init";
+    executable = true;
+    text = ''
+      #!${pkgs.runtimeShell}
+      PATH=${pkgs.coreutils}/bin:${pkgs.util-linux}/bin
+      exec ${pkgs.runtimeShell} ${./container-init.sh} ${builtins.storeDir} ${config.system.build.toplevel}/init "$@"
+    '';
+  };
+}

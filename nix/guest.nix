@@ -1,0 +1,113 @@
+# The module that makes a NixOS system the guest of a microvm(). docs/drivers.md describes what a guest gets from its node.
+{ hasStoreDisk }:
+{
+  config,
+  lib,
+  pkgs,
+  modulesPath,
+  ...
+}:
+
+let
+  toplevel = config.system.build.toplevel;
+  tools = "/run/icefield-tools";
+  kernel = config.boot.kernelPackages.kernel;
+
+  # Firecracker shares no folders, and boots only an uncompressed kernel on x86.
+  storeDisk = pkgs.callPackage "${modulesPath}/../lib/make-squashfs.nix" {
+    storeContents = [ toplevel ];
+    comp = "zstd";
+  };
+  kernelFile =
+    if hasStoreDisk && pkgs.stdenv.hostPlatform.isx86_64 then
+      pkgs.runCommand "vmlinux" { nativeBuildInputs = [ pkgs.buildPackages.binutils ]; } ''
+        ${pkgs.stdenv.cc.targetPrefix}strip --strip-debug -o $out ${kernel.dev}/vmlinux
+      ''
+    else
+      "${kernel}/${config.system.boot.loader.kernelFile}";
+in
+{
+  imports = [
+    "${modulesPath}/profiles/qemu-guest.nix"
+    ./state-version.nix
+  ];
+
+  boot.loader.grub.enable = false;
+  # As in microvm.nix, these are loaded unasked: devices from the kernel's command line announce no driver.
+  boot.initrd.kernelModules = [
+    "virtio_mmio"
+    "virtio_pci"
+    "virtio_blk"
+    "virtio_net"
+  ]
+  ++ (if hasStoreDisk then [ "squashfs" ] else [ "9pnet_virtio" "9p" ])
+  # Firecracker asks for a shutdown through the keyboard controller.
+  ++ lib.optional (hasStoreDisk && pkgs.stdenv.hostPlatform.isx86_64) "i8042";
+  boot.supportedFilesystems = [ "ext4" ];
+  documentation.enable = lib.mkDefault false;
+  nix.enable = lib.mkDefault false;
+
+  fileSystems."/" = {
+    device = "tmpfs";
+    fsType = "tmpfs";
+    options = [ "mode=0755" ];
+  };
+  fileSystems."/nix/store" = {
+    device = if hasStoreDisk then "/dev/vda" else "store";
+    fsType = if hasStoreDisk then "squashfs" else "9p";
+    options = [ "ro" ] ++ lib.optionals (!hasStoreDisk) [ "trans=virtio" "version=9p2000.L" "cache=loose" ];
+    neededForBoot = true;
+  };
+
+  # The name, the address and the resolver arrive at the start. Only declared ports reach the guest at all.
+  networking.hostName = lib.mkDefault "";
+  networking.useDHCP = false;
+  networking.usePredictableInterfaceNames = false;
+  networking.resolvconf.enable = false;
+  networking.firewall.enable = lib.mkDefault false;
+  environment.etc."resolv.conf".source = "/run/icefield/resolv.conf";
+
+  # The console is the replica's log.
+  services.journald.console = "/dev/console";
+  systemd.services."serial-getty@".enable = false;
+
+  systemd.services.icefield-setup = {
+    description = "Identity, network and volumes from Icefield";
+    unitConfig.DefaultDependencies = false;
+    requiredBy = [ "sysinit.target" ];
+    before = [ "sysinit.target" ];
+    path = [ pkgs.util-linux ];
+    serviceConfig = {
+      Type = "oneshot";
+      RemainAfterExit = true;
+    };
+    script = ''
+      mkdir -p ${tools}
+      mount -r -t ext4 LABEL=icefield-tools ${tools}
+      exec ${pkgs.runtimeShell} ${tools}/guest setup
+    '';
+  };
+  systemd.services.icefield-serve = {
+    description = "Commands and health checks from Icefield";
+    wantedBy = [ "multi-user.target" ];
+    path = [ config.system.path ];
+    serviceConfig.ExecStart = "${pkgs.runtimeShell} ${tools}/guest serve";
+    serviceConfig.Restart = "always";
+  };
+  systemd.services.icefield-ready = {
+    description = "The ready signal for Icefield";
+    wantedBy = [ "multi-user.target" ];
+    after = [ "multi-user.target" ];
+    serviceConfig.Type = "oneshot";
+    script = "echo 'icefield: ready' > /dev/console";
+  };
+
+  system.build.icefieldGuest = pkgs.linkFarm "icefield-guest" (
+    {
+      kernel = kernelFile;
+      initrd = "${config.system.build.initialRamdisk}/${config.system.boot.loader.initrdFile}";
+      cmdline = pkgs.writeText "cmdline" "init=${toplevel}/init ${toString config.boot.kernelParams}";
+    }
+    // lib.optionalAttrs hasStoreDisk { root = storeDisk; }
+  );
+}

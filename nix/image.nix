@@ -1,0 +1,93 @@
+# What a machine needs that boots from an image. It gets its name and its join token from a seed; the image has neither.
+{
+  lib,
+  options,
+  pkgs,
+  modulesPath,
+  ...
+}:
+let
+  inherit (pkgs.stdenv.hostPlatform) isx86;
+
+  anyMachine = {
+    imports = [ "${modulesPath}/profiles/qemu-guest.nix" ];
+    boot.kernelParams = [
+      "console=tty0"
+      "console=${if isx86 then "ttyS0" else "ttyAMA0"},115200"
+    ];
+    boot.loader.systemd-boot.enable = lib.mkImageMediaOverride false;
+    boot.loader.efi.canTouchEfiVariables = lib.mkImageMediaOverride false;
+  };
+
+  bootDisk = "/dev/icefield-boot-disk";
+
+  # NixOS's own disk images boot either by BIOS or by UEFI. This one does both.
+  disk =
+    format:
+    { config, ... }:
+    {
+      imports = [
+        anyMachine
+        "${modulesPath}/virtualisation/disk-image.nix"
+      ];
+      image = { inherit format; };
+      hardware.enableAllHardware = lib.mkDefault (format == "raw");
+
+      # A base may have the hardware configuration of another machine.
+      fileSystems."/" = lib.mkImageMediaOverride {
+        label = "nixos";
+        fsType = "ext4";
+        autoResize = true;
+      };
+      fileSystems."/boot" = lib.mkImageMediaOverride {
+        label = "ESP";
+        fsType = "vfat";
+      };
+
+      boot.loader.grub = {
+        enable = lib.mkImageMediaOverride true;
+        devices = lib.mkImageMediaOverride [ (if isx86 then bootDisk else "nodev") ];
+        efiSupport = lib.mkImageMediaOverride true;
+        efiInstallAsRemovable = lib.mkImageMediaOverride true;
+        configurationLimit = lib.mkDefault 5;
+        # Later systems install GRUB again, and the disk has another name on each kind of machine.
+        extraPrepareConfig = ''
+          [ -e ${bootDisk} ] || ${pkgs.coreutils}/bin/ln -s "$(${pkgs.util-linux}/bin/lsblk -ndpo PKNAME /dev/disk/by-label/nixos)" ${bootDisk}
+        '';
+      };
+
+      system.build.image = lib.mkForce (
+        import "${modulesPath}/../lib/make-disk-image.nix" {
+          inherit config format lib pkgs;
+          inherit (config.image) baseName;
+          inherit (config.virtualisation) diskSize;
+          partitionTableType = "hybrid";
+          bootSize = "1024M";
+          copyChannel = false;
+        }
+      );
+    };
+in
+{
+  imports = [ { config = lib.optionalAttrs (options ? disko) { disko.enableConfig = lib.mkImageMediaOverride false; }; } ];
+
+  image.modules = {
+    icefield-qcow2 = disk "qcow2";
+    icefield-raw = disk "raw";
+    # NixOS's variant `kexec` is the installer, whose console is root's without a password.
+    icefield-netboot = {
+      imports = [
+        anyMachine
+        "${modulesPath}/installer/netboot/netboot.nix"
+      ];
+      hardware.enableAllHardware = lib.mkDefault true;
+    };
+  };
+
+  # The seed sets the host name and may give an address; all other interfaces use DHCP.
+  networking.hostName = lib.mkOverride 900 "";
+  networking.useNetworkd = lib.mkDefault true;
+  # Without cloud-init, the seed comes as a credential of systemd, or from the URL on the kernel's command line.
+  services.cloud-init.enable = lib.mkDefault true;
+  services.openssh.enable = lib.mkDefault true;
+}
