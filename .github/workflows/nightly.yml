@@ -23,6 +23,17 @@ jobs:
       - uses: ./.github/actions/setup
       - run: ./test platforms
 
+  nixos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: cachix/install-nix-action@v31
+      - run: ICEFIELD_NIXPKGS=$(nix eval --raw --inputs-from . nixpkgs#path) nix develop --command ./test nixpkgs
+      - run: nix flake check --keep-going --print-build-logs
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
