@@ -62,7 +62,9 @@ fn redirected_range() -> String {
 }
 
 fn rules(input: &MeshInput, proxy: u32) -> String {
-    let (config, is_closed, owners) = (&input.config, input.is_closed, owner_chains(input));
+    let config = &input.config;
+    let is_closed = input.is_closed;
+    let owners = owner_chains(input);
     let (range, outbound) = (redirected_range(), Mesh::OUTBOUND_PORT);
     let users = config.local.values().flat_map(|local| &local.users);
     let users = set(users.filter_map(|user| Some(format!("{user} : {}", MeshConfig::address_of_user(*user)?))));
