@@ -1,6 +1,7 @@
 //! Nix closures on their way into the cluster's cache.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use futures_util::{TryStreamExt as _, stream};
 use icefield_api::operations::PublishClosure;
@@ -69,7 +70,11 @@ pub(crate) async fn publish(
         let bytes = missing.iter().map(|path| manifest.paths[path].nar_size).sum();
         report(&format!("sending {}: {} with {} …", root.short(), count(missing.len() as u64, "path"), size(bytes)));
         let send = async |path: &StorePath| {
-            let packed = packages.pack_store_path(nix.config().physical(path.as_str()).as_ref());
+            let source = PathBuf::from(nix.config().physical(path.as_str()));
+            let packer = packages.clone();
+            // On this thread, a large path would let the other uploads' connections time out.
+            let packed = tokio::task::spawn_blocking(move || packer.pack_store_path(&source)).await;
+            let packed = packed.map_err(|error| failed(&error))?;
             let package = path_in_cluster(&packed.map_err(|error| failed(&error))?)?;
             Ok::<_, CommandError>(send_from(packages, client, [&package], |_| {}).await?)
         };
