@@ -70,6 +70,8 @@ in
       "This base has no SSH server; switching to it stops the one that its nodes have now."
     ++ lib.optional (firewall.enable && firewall.trustedInterfaces == [ "lo" ] && closed != [ ])
       "The firewall closes these fixed ports of services: ${toString closed}. If they run here, add them to networking.firewall.allowedTCPPorts."
+    ++ lib.optional config.system.autoUpgrade.enable
+      "system.autoUpgrade would replace the system that Icefield has rolled out. Turn it off."
     ++ lib.optional (config.deployment.keys or { } != { })
       "Icefield does not upload deployment.keys. Run `colmena upload-keys` after each reboot, or use sops-nix or agenix.";
 }

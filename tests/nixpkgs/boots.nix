@@ -32,6 +32,8 @@ let
     "a serial console" = config.virtualisation.vmware.guest.enable || lib.any (lib.hasPrefix "console=ttyS0") boot.kernelParams;
     "a boot loader" = isNetboot || boot.loader.grub.enable || boot.loader.systemd-boot.enable;
     "the agent and the rollback timer" = starts "icefield-agent.service" && starts "icefield-rollback.timer";
+    "an agent that joins by its seed" = lib.hasInfix "/bin/icefield machine join" config.systemd.services.icefield-agent.script;
+    "the program that built it" = lib.hasSuffix "-icefield" config.services.icefield.package.src;
     "nft for the agent" = lib.hasInfix "nftables" config.systemd.services.icefield-agent.environment.PATH;
     "open ports" = hasAll [ 22 7701 7702 7703 ] firewall.allowedTCPPorts && lib.elem { from = 20000; to = 31999; } firewall.allowedTCPPortRanges;
   };
