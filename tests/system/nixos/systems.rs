@@ -1,11 +1,12 @@
 //! `apply` and `plan` of a base, for nodes with stores of their own and no binary cache.
 
 use std::fs;
+use std::process::Command;
 
 use icefield_lab::require;
 
-use crate::common::assert_has;
-use crate::common::secure::SecureCluster;
+use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::{assert_has, output};
 
 const FILE: &str = r#"
 cluster("shop")
@@ -43,6 +44,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     declare(&cluster, r#"htop = package "htop-3.3";"#);
     environment.ok(["apply", "shop", "--yes"]);
     assert_eq!(installed(), ["htop-3.3"; 2]);
+    let first = fs::read_link(environment.path("n1-run/current-system")).unwrap();
 
     declare(&cluster, r#"htop = package "htop-3.4"; kernel = package "linux-6.12";"#);
     assert_has(&environment.run(["plan", "shop"]).stdout, &["htop", "3.3 → 3.4", "reboot", "kernel"]);
@@ -57,6 +59,14 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     assert_eq!(installed(), ["htop-3.3"; 2]);
 
     declare(&cluster, r#"htop = package "htop-3.4";"#);
+    environment.ok(["apply", "shop", "--yes"]);
+    assert_eq!(installed(), ["htop-3.4"; 2]);
+
+    // This is what `nixos-rebuild switch --rollback` does.
+    let script = "ln -sfn system-1-link n1-profiles/system; ln -sfn $0 n1-run/current-system";
+    output(Command::new("sh").args(["-ec", script]).arg(first).current_dir(environment.path("")));
+    wait_for("the drift", || environment.run(["status"]).stdout.contains("n1 was switched by hand"));
+    environment.ok(["rollout", "retry", "base/std"]);
     environment.ok(["apply", "shop", "--yes"]);
     assert_eq!(installed(), ["htop-3.4"; 2]);
 }

@@ -133,6 +133,12 @@ impl State {
             }
             BaseStep::Prove { node } => return self.prove_node(at, name, node),
             BaseStep::Leave { node, reason } => return self.leave_node(at, name, node, &reason),
+            BaseStep::Reclaim { nodes } => {
+                record.nodes.retain(|node, asked| !(nodes.contains(node) && asked.progress.is_proven()));
+                let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
+                self.refresh(&nodes);
+                event
+            }
             BaseStep::Steer { action } => {
                 let Some(event) = steer(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
                 if action == RolloutAction::Retry {

@@ -33,6 +33,11 @@ pub enum BaseStep {
         /// The reason.
         reason: String,
     },
+    /// Makes nodes that were switched by hand follow the base again, like nodes that have just joined.
+    Reclaim {
+        /// The nodes.
+        nodes: Vec<Name>,
+    },
     /// Holds the rollout, because its trial succeeded.
     Hold,
     /// Goes on with the remaining nodes.

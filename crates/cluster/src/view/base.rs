@@ -1,10 +1,12 @@
-use icefield_api::{BaseHistory, BaseStatus, NodeHistory, RolloutPhase, RolloutState, RolloutStatus, SCHEMA};
+use icefield_api::{
+    BaseHistory, BaseStatus, NodeHistory, RolloutAction, RolloutPhase, RolloutState, RolloutStatus, SCHEMA,
+};
 use icefield_spec::Name;
 
 use crate::State;
 use crate::observe::Observations;
 use crate::reconcile::{BaseView, NodeProgress, base_views, base_waits_for};
-use crate::state::BaseRecord;
+use crate::state::{BaseRecord, BaseStep};
 
 /// Returns the status of every base that has a system, by name.
 pub(super) fn bases(state: &State, seen: &Observations) -> Vec<BaseStatus> {
@@ -14,6 +16,16 @@ pub(super) fn bases(state: &State, seen: &Observations) -> Vec<BaseStatus> {
 /// Returns how many nodes of the base `name` run its system, and how its rollout goes; `None` if there is no such base.
 pub fn base_status(state: &State, seen: &Observations, name: &Name) -> Option<BaseStatus> {
     bases(state, seen).into_iter().find(|base| base.name == *name)
+}
+
+/// Returns the step for a user's `action` on the base `name`. A retry is for drifted nodes if there are any, which only the leader sees.
+pub fn base_step(state: &State, seen: &Observations, name: &Name, action: RolloutAction) -> BaseStep {
+    let views = base_views(state, seen, seen.since());
+    let done = views.iter().find(|view| view.name == name && view.record.rollout.state == RolloutState::Done);
+    match done.map(BaseView::drifted) {
+        Some(nodes) if action == RolloutAction::Retry && !nodes.is_empty() => BaseStep::Reclaim { nodes },
+        _ => BaseStep::Steer { action },
+    }
 }
 
 fn status(view: &BaseView<'_>) -> BaseStatus {
@@ -43,7 +55,11 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         RolloutState::Done if held > 0 => {
             let first: Vec<String> =
                 view.left_behind().take(3).map(|(node, reason)| format!("{node} {reason}")).collect();
-            format!("{held} of its nodes keep another system: {}", first.join(", "))
+            let mut message = format!("{held} of its nodes keep another system: {}", first.join(", "));
+            if held > view.count(NodeProgress::Away) {
+                message += &format!("; `icefield rollout retry base/{}` switches them", view.name);
+            }
+            message
         }
         RolloutState::Done if view.able() == 0 && view.pending() > 0 => "none of its nodes has joined".into(),
         _ => rollout.message.clone(),

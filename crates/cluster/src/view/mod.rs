@@ -25,7 +25,7 @@ mod volume_move;
 mod volumes;
 mod weights;
 
-pub use base::{base_history, base_status, node_history};
+pub use base::{base_history, base_status, base_step, node_history};
 pub use closure_distribution::ClosureDistribution;
 pub use conditions::{expiry, machine_condition, quorum_lost};
 pub use drain::drain_report;

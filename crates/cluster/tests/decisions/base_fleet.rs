@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 
-use icefield_api::{ClusterVersion, RolloutState, ServerPresence};
+use icefield_api::{ClusterVersion, RolloutAction, RolloutState, ServerPresence};
+use icefield_cluster::{Command, view};
 use icefield_spec::{Base, Millis, Spec, Update};
 
 use crate::declare::{name, web};
@@ -98,7 +99,14 @@ fn a_node_on_another_system_is_never_a_success() {
     let mut world = settled();
     world.agents.get_mut("n1").unwrap().system.as_mut().unwrap().report.running = Some(system("manual"));
     world.until(10_000, |world| world.status().bases[0].outcome() == RolloutState::Failed);
-    assert!(world.status().bases[0].rollout.message.ends_with("n1 was switched by hand"));
+    assert!(
+        world.status().bases[0].rollout.message.contains("n1 was switched by hand; `icefield rollout retry base/n1`")
+    );
+
+    let step = view::base_step(&world.state, &world.seen, &name("n1"), RolloutAction::Retry);
+    world.propose(Command::Base { at: world.time(), base: name("n1"), to: None, seen: None, step });
+    world.until(30_000, |world| world.status().bases[0].updated == 1);
+    assert_eq!(world.status().bases[0].outcome(), RolloutState::Done);
 
     world.agents.remove("n2");
     world.until(120_000, |world| world.state.nodes["n2"].lost);

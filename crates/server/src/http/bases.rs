@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{BaseHistory, BaseRolloutAnswer, RolloutAction, SCHEMA};
-use icefield_cluster::state::BaseStep;
 use icefield_cluster::{Command, view};
 use icefield_spec::Name;
 
@@ -35,7 +34,7 @@ pub(crate) async fn steer(
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| match state.bases.contains_key(&base) {
         true => {
-            let step = BaseStep::Steer { action };
+            let step = app.leading.look(|seen| view::base_step(&state, seen, &base, action)).await?;
             Ok(Command::Base { at: app.clock.now(), base: base.clone(), to: None, seen: None, step })
         }
         false => Err(absent(&base)),

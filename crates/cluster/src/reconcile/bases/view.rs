@@ -120,17 +120,24 @@ impl<'a> BaseView<'a> {
     /// Returns the nodes that run another system, and that the rollout does not wait for, each with the reason.
     pub(crate) fn left_behind(&self) -> impl Iterator<Item = (&'a Name, &'static str)> {
         self.members.iter().filter_map(|member| {
-            let running = member.report.and_then(|report| report.running.as_ref());
             let reason = match member.progress {
                 NodeProgress::Held => "was rolled back",
                 NodeProgress::Away => "is lost",
-                NodeProgress::Through if running.is_some_and(|system| *system != self.record.target) => {
-                    "was switched by hand"
-                }
+                _ if self.has_drifted(member) => "was switched by hand",
                 _ => return None,
             };
             Some((member.node, reason))
         })
+    }
+
+    fn has_drifted(&self, member: &Member<'_>) -> bool {
+        let running = member.report.and_then(|report| report.running.as_ref());
+        member.progress == NodeProgress::Through && running.is_some_and(|system| *system != self.record.target)
+    }
+
+    /// Returns the nodes that were switched to another system by hand.
+    pub(crate) fn drifted(&self) -> Vec<Name> {
+        self.members.iter().filter(|member| self.has_drifted(member)).map(|member| member.node.clone()).collect()
     }
 
     /// Returns the number of nodes that can switch systems.
