@@ -150,7 +150,7 @@ fn help_docs_and_completions_are_there() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(environment.ok(["completions", shell]).contains("icefield"));
     }
-    let language = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/language.md");
+    let language = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/language.md");
     let now = environment.ok(["docs", "--markdown"]);
     if std::env::var_os("UPDATE_SCHEMAS").is_some() {
         fs::write(&language, &now).unwrap();

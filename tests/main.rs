@@ -6,9 +6,9 @@
 #![allow(clippy::print_stderr, reason = "a failed test tells what it saw")]
 
 mod common;
-#[path = "../crates/agent/tests/agent/control_group.rs"]
+#[path = "../crates/node/agent/tests/agent/control_group.rs"]
 mod control_group;
-#[path = "../crates/agent/tests/agent/systemd.rs"]
+#[path = "../crates/node/agent/tests/agent/systemd.rs"]
 mod systemd;
 
 mod addons;
@@ -59,5 +59,5 @@ fn every_file_is_a_module() {
             }
         }
     }
-    check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests"), "main.rs");
+    check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests"), "main.rs");
 }

@@ -12,7 +12,7 @@ fn assert_confined(unpack: impl FnOnce(&Path)) {
     unpack(&destination);
     assert_eq!(fs::read_dir(&parent).unwrap().count(), 1);
     // The archive may have taken away the permissions that `TempDir` needs to clean up.
-    icefield_push::remove_tree(&destination);
+    icefield_gitops::remove_tree(&destination);
 }
 
 fn check(data: &[u8]) {

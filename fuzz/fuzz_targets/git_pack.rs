@@ -2,4 +2,4 @@
 
 #![cfg_attr(fuzzing, no_main)]
 
-icefield_fuzz::target!(icefield_push::fuzz::pack);
+icefield_fuzz::target!(icefield_gitops::fuzz::pack);

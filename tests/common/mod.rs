@@ -146,7 +146,7 @@ fn back_off(start: Instant) {
 
 /// Returns the path of a file or folder in `examples`.
 pub(crate) fn example(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples").join(name)
 }
 
 /// A dev cluster in the background. It is stopped when this value is dropped.

@@ -12,7 +12,7 @@ use icefield_lab::require;
 use crate::common::secure::SecureCluster;
 use crate::common::{Outcome, PATIENCE};
 
-const HOST: &str = include_str!("../../crates/agent/tests/host/host.sh");
+const HOST: &str = include_str!("../../crates/node/agent/tests/host/host.sh");
 
 /// Two zones with two nodes each, and a service with three replicas.
 const FILE: &str = r#"

@@ -10,7 +10,7 @@ use crate::common::output;
 fn crates(arguments: &[&str]) -> BTreeSet<String> {
     let mut command = Command::new(env!("CARGO"));
     command.args(["tree", "--frozen", "--color=never", "--prefix=none", "--format={p} [{f}]"]).args(arguments);
-    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."));
     output(&mut command).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 

@@ -106,7 +106,7 @@ mod platforms {
             let mut environment = TestEnvironment::new();
             environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
             podman.iter().for_each(|(variable, value)| environment.set(variable, value));
-            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/system/compose").join(project);
+            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose").join(project);
             assert!(
                 Command::new("cp").arg("-r").arg(source).arg(environment.path(project)).status().unwrap().success()
             );

@@ -230,7 +230,7 @@ fn what_is_shown_of_a_node_is_what_it_runs() {
     assert_eq!(shop.environment.run(["plan", "spec.json", "--offline"]).code, Some(2));
     assert_eq!(shop.evaluations(), evaluated);
 
-    let stand_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("../emit/tests/nix");
+    let stand_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../delivery/emit/tests/nix");
     for name in ["evaluate.nix", "lib.nix"] {
         shop.environment.write(&format!("nix/test/{name}"), &fs::read_to_string(stand_in.join(name)).unwrap());
     }

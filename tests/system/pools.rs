@@ -7,7 +7,7 @@ use std::process::Command;
 
 use icefield_api::{EnrolRequest, ErrorCode};
 use icefield_client::{Client, ClientError, Http, HttpOptions};
-use icefield_machine::boot::ClockCheck;
+use icefield_provision::boot::ClockCheck;
 use icefield_pki::{Identity, JoinToken, KeyPair, joining_config};
 use icefield_spec::{MachineFacts, Millis, Timestamp};
 use serde_json::Value;

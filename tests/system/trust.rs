@@ -9,7 +9,7 @@ use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityFolder, Keyring, KeyringContent, join};
 use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
 use icefield_spec::{Name, Timestamp};
-use icefield_vault::{AuthorityRecord, ClusterKey, SealedClusterKey, ServerKey};
+use icefield_secrets::{AuthorityRecord, ClusterKey, SealedClusterKey, ServerKey};
 use serde_json::Value;
 
 use crate::common::Outcome;

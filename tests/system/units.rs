@@ -70,7 +70,7 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
         let (path, text) = part.split_once('\n').unwrap();
         environment.write(&format!("shown/{path}"), text);
     }
-    let stand_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("../emit/tests/nix");
+    let stand_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../delivery/emit/tests/nix");
     for name in ["evaluate.nix", "lib.nix"] {
         environment.write(&format!("shown/test/{name}"), &fs::read_to_string(stand_in.join(name)).unwrap());
     }

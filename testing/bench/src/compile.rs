@@ -56,7 +56,7 @@ pub(crate) fn measure(common: &Common, runs: usize) -> Result<Compile, Failure> 
         .chain(before.keys().filter(|path| !after.contains_key(*path)))
         .collect();
     let beyond = differing.iter().filter(|path| !belongs_to_service_7(path, &before, &after)).count();
-    fs::write(&source, include_str!("../../../crates/lang/tests/large_fleet.star"))?;
+    fs::write(&source, include_str!("../../../crates/model/lang/tests/large_fleet.star"))?;
     let checks = (0..runs).map(|_| time(Command::new(&binary).arg("check").arg(&source))).collect::<Result<_, _>>()?;
     let measures = "`icefield compile examples/fleet --target nix` into a new folder";
     Ok(Compile {

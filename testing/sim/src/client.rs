@@ -9,7 +9,7 @@ use icefield_cluster::{Applied, Command, State};
 use icefield_placement::ReplicaId;
 use icefield_raft::ProposeError;
 use icefield_spec::{ReplicaIndex, SecretVersion, Spec, Timestamp};
-use icefield_vault::{KeyId, Sealed};
+use icefield_secrets::{KeyId, Sealed};
 use tokio::time::sleep;
 
 use crate::declare::{BASES, SECRETS, SERVICES, SpecVariant, name, node_name, skeleton};

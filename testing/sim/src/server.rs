@@ -13,7 +13,7 @@ use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, M
 use icefield_server::roster::{PeerReports, Roster, Search, stay_known};
 use icefield_server::{Clock, Leading};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
-use icefield_vault::SealedClusterKey;
+use icefield_secrets::SealedClusterKey;
 use tokio::task::JoinSet;
 
 use crate::declare;

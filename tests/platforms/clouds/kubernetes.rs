@@ -98,7 +98,7 @@ fn workers_register_under_the_names_of_their_seeds() {
     let (environment, hosts) = (TestEnvironment::new(), Hosts::new(OPERATOR).unwrap());
     environment.write("machine.sh", include_str!("machine.sh"));
     environment.write("commands.nix", COMMANDS);
-    environment.write("lib.nix", include_str!("../../../crates/emit/tests/nix/lib.nix"));
+    environment.write("lib.nix", include_str!("../../../crates/delivery/emit/tests/nix/lib.nix"));
     let endpoint = format!("{}:6443", Hosts::address(1));
     let file = fs::read_to_string(example("kubernetes/icefield.star")).unwrap().replace("10.0.0.2:6443", &endpoint);
     let lured =

@@ -8,7 +8,7 @@ use icefield_lab::require;
 use super::output;
 use crate::common::{TestEnvironment, example};
 
-#[path = "../../../crates/emit/tests/emit/common/unit_words.rs"]
+#[path = "../../../crates/delivery/emit/tests/emit/common/unit_words.rs"]
 mod unit_words;
 
 const CONTAINER: &str = r##"

@@ -15,7 +15,7 @@ pub(super) fn check_table(name: &str, own: &Observations, kubernetes: &Observati
             if own == other { "the same".into() } else { format!("**{other}**") }
         );
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/platforms.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/platforms.md");
     // Another test may be writing its own table.
     let lock = fs::File::open(&path).unwrap();
     lock.lock().unwrap();

@@ -1,4 +1,4 @@
-//! The dashboard in a real Chromium. The scripts of `crates/dashboard/tests` do what a person does.
+//! The dashboard in a real Chromium. The scripts of `crates/control/dashboard/tests` do what a person does.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ use crate::common::{DevCluster, Outcome, TestEnvironment, example};
 fn run_script(name: &str, environment: &TestEnvironment, arguments: &[&str]) {
     let icefield = environment.command();
     let mut node = Command::new("node");
-    node.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../dashboard/tests").join(name)).args(arguments);
+    node.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../control/dashboard/tests").join(name)).args(arguments);
     for (variable, value) in icefield.get_envs() {
         match value {
             Some(value) => node.env(variable, value),

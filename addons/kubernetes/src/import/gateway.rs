@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_import::starlark::{SourceList, enclose, indented, quote, unique_name};
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::{SourceList, enclose, indented, quote, unique_name};
+use icefield_compose::yaml::Yaml;
 
 use super::{Imported, Manifest, Project, SharedParts, number};
 
@@ -180,7 +180,7 @@ impl<'a> Project<'a> {
                 self.named_secret(
                     shared,
                     None,
-                    &icefield_import::starlark::valid_name(name),
+                    &icefield_compose::starlark::valid_name(name),
                     &format!("tls.crt and tls.key of the Secret {name}"),
                 )
             })

@@ -1,7 +1,7 @@
 //! Probes, and the settings for updates.
 
-use icefield_import::starlark::{SourceList, enclose, quote};
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::{SourceList, enclose, quote};
+use icefield_compose::yaml::Yaml;
 
 use super::environment::literal;
 use super::number;

@@ -16,8 +16,8 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield::platform::LARGEST_INPUT;
-use icefield_import::starlark::{SourceList, comment, enclose, one_line, quote, unique_name, valid_name};
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::{SourceList, comment, enclose, one_line, quote, unique_name, valid_name};
+use icefield_compose::yaml::Yaml;
 use icefield_spec::{Bytes, Revision};
 
 use self::network::Exposure;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use icefield_import::starlark::unique_name;
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::unique_name;
+use icefield_compose::yaml::Yaml;
 
 use super::{Imported, Manifest, Project, matches, number};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use icefield_import::starlark::{SourceList, enclose, quote};
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::{SourceList, enclose, quote};
+use icefield_compose::yaml::Yaml;
 use icefield_spec::Service;
 
 use super::workload::WorkloadReader;

@@ -1,7 +1,7 @@
 //! Volumes and files.
 
-use icefield_import::starlark::{SourceList, block, enclose, quote, valid_name};
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::{SourceList, block, enclose, quote, valid_name};
+use icefield_compose::yaml::Yaml;
 
 use super::size;
 use super::workload::WorkloadReader;

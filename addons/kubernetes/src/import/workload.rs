@@ -1,7 +1,7 @@
 //! One workload as a call of `service()` or `job()`.
 
-use icefield_import::starlark::{SourceList, enclose, indented, quote, valid_name};
-use icefield_import::yaml::Yaml;
+use icefield_compose::starlark::{SourceList, enclose, indented, quote, valid_name};
+use icefield_compose::yaml::Yaml;
 use icefield_spec::{Capability, ImageReference, Millis, Schedule};
 
 use super::environment::literal;

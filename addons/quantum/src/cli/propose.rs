@@ -7,7 +7,7 @@ use icefield::{CommandError, output};
 use icefield_api::operations::{GetRebalanceProblem, ProposeLayout};
 use icefield_api::{RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceRequest};
 use icefield_client::Client;
-use icefield_search::{Effort, Solver as _};
+use icefield_optimizer::{Effort, Solver as _};
 use icefield_spec::{Millis, Name};
 
 use crate::Qaoa;

@@ -1,5 +1,5 @@
 use icefield_ising::{Ising, Sampler, Spins};
-use icefield_search::Random;
+use icefield_optimizer::Random;
 use prism_q::backend::Backend;
 use prism_q::{Circuit, Gate, StatevectorBackend};
 

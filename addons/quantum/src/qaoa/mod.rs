@@ -3,7 +3,7 @@
 mod circuit;
 
 use icefield_ising::{Control, Extent, Rounds};
-use icefield_search::{Effort, Improved, InvalidProblem, Problem, Progress, Solver};
+use icefield_optimizer::{Effort, Improved, InvalidProblem, Problem, Progress, Solver};
 
 pub use self::circuit::QaoaCircuit;
 

@@ -1,11 +1,11 @@
 //! Circuits from their files to their results, and the QAOA solver.
 
-#[path = "../../../../crates/ising/tests/ising/contract.rs"]
+#[path = "../../../../crates/scheduler/ising/tests/ising/contract.rs"]
 mod contract;
 mod gangs;
 mod language;
 mod methods;
-#[path = "../../../../crates/search/src/sample.rs"]
+#[path = "../../../../crates/scheduler/optimizer/src/sample.rs"]
 mod sample;
 mod solvers;
 
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use icefield_quantum::{Outcome, Program, QasmError, QasmFile, Settings, Task, simulate};
 // The generator of problems is the search's own, and imports these names from the root of its crate.
-use icefield_search::{
+use icefield_optimizer::{
     Balance, BitSet, Even, Gain, Kind, Label, Limit, Link, MinDomains, Moves, NO_DOMAIN, Node, Problem, Replica,
     Resource, Service, Skew, Traffic,
 };

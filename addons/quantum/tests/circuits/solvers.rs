@@ -2,7 +2,7 @@
 
 use icefield_ising::Sampler;
 use icefield_quantum::{Qaoa, QaoaCircuit};
-use icefield_search::{Random, Solver};
+use icefield_optimizer::{Random, Solver};
 use proptest::prelude::*;
 
 use crate::contract::{check_contract, check_sampler, glass, lowest, preferring, settings, solve, verdict};

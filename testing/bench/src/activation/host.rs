@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::Failure;
 
-const SCRIPT: &str = include_str!("../../../../crates/agent/tests/host/host.sh");
+const SCRIPT: &str = include_str!("../../../../crates/node/agent/tests/host/host.sh");
 
 /// A simulated NixOS host in a temporary folder: with its own Nix store, system profile, boot loader and systems.
 pub(super) struct Host {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use icefield_quantum::{Program, QasmFile, Settings, Task};
-use icefield_search::Random;
+use icefield_optimizer::Random;
 
 use crate::Failure;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_ising::{Coupling, Dynamics, Ising, Sampler, SimulatedBifurcation, SpinAnnealing};
-use icefield_search::Random;
+use icefield_optimizer::Random;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use icefield_ising::{Bifurcation, Control};
 use icefield_quantum::Qaoa;
-use icefield_search::{
+use icefield_optimizer::{
     Annealing, Effort, Even, Kind, Label, Moves, Node, Problem, Random, Replica, Resource, Service, Solver, Traffic,
     evaluate,
 };

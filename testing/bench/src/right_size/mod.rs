@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use icefield_sizing::overload::{Load, LoadedNode, reliefs};
-use icefield_sizing::{Lessons, Meter, Observation, Reading, Scaler, Trace, size};
+use icefield_autoscale::overload::{Load, LoadedNode, reliefs};
+use icefield_autoscale::{Lessons, Meter, Observation, Reading, Scaler, Trace, size};
 use icefield_spec::{Autoscale, Bytes, Cpu, Run, Service, Unit};
 use serde::Serialize;
 

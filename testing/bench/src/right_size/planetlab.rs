@@ -6,9 +6,9 @@ use std::io::read_to_string;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use icefield_sizing::overload::{Load, LoadedNode, most_moves, reliefs, room_to_grow};
-use icefield_sizing::size::{self, FleetDay};
-use icefield_sizing::vertical_proposal;
+use icefield_autoscale::overload::{Load, LoadedNode, most_moves, reliefs, room_to_grow};
+use icefield_autoscale::size::{self, FleetDay};
+use icefield_autoscale::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

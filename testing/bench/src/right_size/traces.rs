@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use icefield_api::ScalingRule;
-use icefield_sizing::{Replayer, Trace};
+use icefield_autoscale::{Replayer, Trace};
 use icefield_spec::Autoscale;
 use serde::Serialize;
 

@@ -49,7 +49,7 @@ mod tests {
         use icefield_cluster::{Applied, Command};
         use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
         use icefield_spec::{Bytes, Cpu, ServiceName, Timestamp};
-        use icefield_vault::{KeyId, Sealed};
+        use icefield_secrets::{KeyId, Sealed};
 
         use crate::declare::{SECRETS, SpecVariant, node_name};
 

@@ -76,7 +76,7 @@ fn newest<'s>(state: &'s State, secret: &Name) -> Option<(SecretVersion, &'s str
 mod tests {
     use icefield_cluster::Command;
     use icefield_cluster::state::{KeyRecord, SecretStep};
-    use icefield_vault::{KeyId, Sealed};
+    use icefield_secrets::{KeyId, Sealed};
 
     use icefield_spec::Timestamp;
 

@@ -213,7 +213,7 @@ async fn small_page(common: &Common) -> Result<Page, Failure> {
 /// Opens a server's dashboard in Chromium, and cordons `node` there.
 async fn visit(server: &str, token: &str, node: &str) -> Result<Page, Failure> {
     let mut command = Command::new("node");
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/dashboard/tests/measure.mjs"));
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/control/dashboard/tests/measure.mjs"));
     command.arg(format!("{server}/#token={token}")).arg(node);
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     if !output.status.success() {

@@ -1,0 +1,383 @@
+mod host;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::Args;
+use icefield_agent::{
+    Agent, AgentConfig, AgentError, DnsConfig, EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers,
+    Sources, SystemConfig, SystemdConfig, Timings,
+};
+use icefield_api::{Capacity, ErrorCode};
+use icefield_client::{ClientError, IdentityFolder, JoinError, Keyring, KeyringContent};
+use icefield_provision::install::AGENT_PORT;
+use icefield_pki::{Identity, JoinToken};
+use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
+use rustix::process::geteuid;
+
+use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
+use crate::args::ClusterArgs;
+use crate::building::NixArguments;
+use crate::clock_arguments::ClockArguments;
+use crate::command_error::CommandError;
+use crate::connect;
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
+use crate::environment::variable;
+use crate::guest_arguments::GuestArguments;
+use crate::open_files::keep_open_files;
+use crate::token_argument::join_token;
+
+/// Runs the agent of a node, which starts its replicas
+///
+/// SIGTERM ends the agent and leaves its replicas running; the next agent with the same --data adopts them. SIGINT stops the
+/// replicas first.
+#[derive(Debug, Args)]
+pub(crate) struct AgentArgs {
+    /// The node's name, as the file declares it
+    #[arg(long)]
+    node: Name,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Join the cluster with this token (`icefield join-token create --node NAME`), or with the one in @FILE. Once it has
+    /// joined, the agent uses the identity in its data folder, and FILE may be deleted; another token makes it join again
+    #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    join: Option<String>,
+    /// The address and port for the agent's own API, which only servers use; a free port of --address if it is not given
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    listen: Option<SocketAddr>,
+    /// The folder for the agent's state, and for its replicas' logs and files
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The address that replicas listen on and are reached by: an IP address or a host name
+    #[arg(long)]
+    address: Host,
+    /// Be the machine's own agent, as on installed machines, images and NixOS: listen on ports 7701 and 7702, answer DNS on
+    /// 127.0.0.77:53 and stay first in /etc/resolv.conf, and on a public address, close the ports of replicas to all but nodes
+    #[arg(long)]
+    manage_host: bool,
+    /// The time for which the output of replicas is kept that have left this node
+    #[arg(long, value_name = "DURATION", default_value = "24h")]
+    keep_logs: Millis,
+    /// The space for that output. The oldest goes first
+    #[arg(long, value_name = "SIZE", default_value = "64MiB")]
+    keep_logs_size: Bytes,
+    /// The range that dynamic ports are taken from, instead of the one that the file declares
+    #[arg(long, value_name = "FIRST-LAST")]
+    ports: Option<PortRange>,
+    /// The folder that `exec` programs are started in, instead of one for each replica
+    #[arg(long, value_name = "DIR")]
+    exec_dir: Option<PathBuf>,
+    /// Let services that ask for it run as this user of the machine, by name or number; may be given several times. Without it,
+    /// each service has a user of its own
+    #[arg(long, env = "ICEFIELD_ALLOW_USER", value_name = "USER", value_delimiter = ',')]
+    allow_user: Vec<SystemUser>,
+    /// Let services that ask for it be in this group of the machine, by name or number; may be given several times. The groups of
+    /// users that --allow-user names are allowed, too
+    #[arg(long, env = "ICEFIELD_ALLOW_GROUP", value_name = "GROUP", value_delimiter = ',')]
+    allow_group: Vec<SystemGroup>,
+    /// Let services that ask for it have this capability, such as NET_ADMIN; may be given several times
+    #[arg(long, env = "ICEFIELD_ALLOW_CAPABILITY", value_name = "CAPABILITY", value_delimiter = ',')]
+    allow_capability: Vec<Capability>,
+    /// Let services reach the cloud's metadata service, which --manage-host blocks. It has the machine's credentials and join token
+    #[arg(long, env = "ICEFIELD_ALLOW_CLOUD_METADATA")]
+    allow_cloud_metadata: bool,
+    /// Switch this node to the NixOS system of its base with this profile (/nix/var/nix/profiles/system on a NixOS host).
+    /// Without it, the agent does not change the node's system
+    #[arg(long, env = "ICEFIELD_SYSTEM_PROFILE", value_name = "PROFILE", help_heading = "NixOS system of the node")]
+    system_profile: Option<PathBuf>,
+    /// The folder with the links current-system and booted-system
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "/run",
+        requires = "system_profile",
+        help_heading = "NixOS system of the node"
+    )]
+    system_run: PathBuf,
+    /// The command that restarts this machine
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "systemctl reboot",
+        requires = "system_profile",
+        help_heading = "NixOS system of the node"
+    )]
+    reboot_command: String,
+    /// The file with the id of this machine's current boot
+    #[arg(long, hide = true, value_name = "FILE", default_value = "/proc/sys/kernel/random/boot_id")]
+    boot_id: PathBuf,
+    #[command(flatten, next_help_heading = "Nix")]
+    nix: NixArguments,
+    /// Fetch what Nix has built from this binary cache first, before those in Nix's own configuration; may be given several
+    /// times
+    #[arg(long, value_name = "URL", help_heading = "Nix")]
+    substituter: Vec<String>,
+    /// Trust store paths that are signed with this key (NAME:BASE64), besides the keys in Nix's own configuration; may be given
+    /// several times
+    #[arg(long, value_name = "KEY", help_heading = "Nix")]
+    trusted_key: Vec<String>,
+    /// The address and port that other nodes of the cluster fetch closures from; a free port of the address of --listen if it
+    /// is not given
+    #[arg(long, value_name = "ADDRESS:PORT", conflicts_with = "no_peers", help_heading = "Nix")]
+    cache_listen: Option<SocketAddr>,
+    /// Neither fetch closures from other nodes nor serve them any
+    #[arg(long, help_heading = "Nix")]
+    no_peers: bool,
+    /// Run nix() services as units of this systemd.
+    /// `user` is the systemd of the agent's own user
+    #[arg(long, env = "ICEFIELD_SYSTEMD", value_name = "MANAGER", value_enum, help_heading = "Services in systemd")]
+    systemd: Option<Manager>,
+    /// Link units into this folder of systemd's, instead of the one for runtime units
+    #[arg(long, value_name = "DIR", requires = "systemd", help_heading = "Services in systemd")]
+    unit_dir: Option<PathBuf>,
+    /// Answer DNS queries for the names of services on this address: one of this node, or a loopback address such as
+    /// 127.0.0.1:53
+    #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
+    dns: Option<SocketAddr>,
+    /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be given several times
+    #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
+    dns_forward: Vec<SocketAddr>,
+    /// Serve /metrics on this address, to anybody and without TLS. Servers pass the same on to those with a token
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    metrics: Option<SocketAddr>,
+    #[command(flatten)]
+    guests: GuestArguments,
+    #[command(flatten)]
+    clock: ClockArguments,
+    /// The file with the token of a cluster that speaks plain HTTP on this machine
+    #[arg(long, hide = true, value_name = "FILE")]
+    plain: Option<PathBuf>,
+    /// End when the process that started this one ends
+    #[arg(long, hide = true, value_name = "PID")]
+    die_with_parent: Option<i32>,
+}
+
+/// The systemd that runs services.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Manager {
+    /// The machine's systemd
+    System,
+    /// The systemd of the agent's user
+    User,
+}
+
+pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
+    if let Some(parent) = arguments.die_with_parent {
+        die_with_parent(parent)?;
+    }
+    keep_open_files();
+    log_to_stderr();
+    if arguments.cluster.server.is_empty() {
+        return Err(CommandError::new("no server is named").hint("--server URL names one; may be given several times"));
+    }
+    // Joining writes to the directory before the agent starts.
+    icefield_agent::check_format(&arguments.data)
+        .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+    let runtime = connect::runtime()?;
+    let security = runtime.block_on(security(&arguments))?;
+    let [api_port, cache_port] = if arguments.manage_host { [AGENT_PORT, AGENT_PORT + 1] } else { [0, 0] };
+    let listen = match (arguments.listen, &security) {
+        (Some(listen), _) => listen,
+        (None, Security::Plain(_)) => (Ipv4Addr::LOCALHOST, api_port).into(),
+        (None, Security::Tls(_)) => (resolve(&arguments.address)?, api_port).into(),
+    };
+    // A cluster without certificates runs on this machine only.
+    let is_local = matches!(security, Security::Plain(_));
+    let sources = Sources {
+        substituters: arguments.substituter.clone(),
+        trusted_keys: arguments.trusted_key.clone(),
+        ignore_answer_cache: false,
+    };
+    let system = system(&arguments, &sources);
+    let cache_listen = arguments.cache_listen.unwrap_or_else(|| SocketAddr::new(listen.ip(), cache_port));
+    if let Some(open) = [listen, cache_listen].into_iter().find(|address| is_local && !address.ip().is_loopback()) {
+        return Err(CommandError::new(format!("{open} is open to other machines, so it needs TLS"))
+            .hint("a cluster without certificates runs on one machine; its agents listen on loopback addresses"));
+    }
+    let authorities = connect::authorities_file();
+    let exchange = (!arguments.no_peers).then_some(ExchangeConfig { listen: cache_listen, authorities });
+    let systemd = systemd(&arguments)?;
+    let users = users(&arguments, !is_local)?;
+    let dns = dns_address(&arguments);
+    let host = host_config(&arguments)?;
+    let config = AgentConfig {
+        node: arguments.node,
+        servers: arguments.cluster.server,
+        security,
+        data: arguments.data,
+        address: arguments.address,
+        listen,
+        capacity: Capacity { cpu: cpu(), memory: memory()?, ports: arguments.ports },
+        exec_dir: arguments.exec_dir,
+        nix: arguments.nix.config(),
+        sources,
+        exchange,
+        base_env: base_environment(),
+        users,
+        shim_command: vec![crate::own_binary(), "shim".into()],
+        templates: crate::template_worker(),
+        secrets_on_disk: is_local,
+        timings: Timings::default(),
+        log: LogLimits::default(),
+        ended_logs: EndedLogLimits { keep_for: arguments.keep_logs, bytes: arguments.keep_logs_size },
+        system,
+        systemd,
+        guests: arguments.guests.config(),
+        metrics: arguments.metrics,
+        clock: Some(arguments.clock.config()),
+        host,
+        dns: dns.map(|listen| DnsConfig { listen, forward: dns_forwarding(arguments.dns_forward) }),
+    };
+    runtime.block_on(serve(config)).map_err(|error| CommandError::caused_by("the agent cannot go on", &error))?;
+    Ok(0)
+}
+
+async fn serve(config: AgentConfig) -> Result<(), AgentError> {
+    let mut agent = Agent::start(config).await?;
+    let how = tokio::select! {
+        how = shutdown_signal() => how,
+        error = agent.failed() => return Err(error),
+    };
+    agent.shut_down(how).await
+}
+
+/// Returns the users that services run as. A cluster without certificates belongs to a developer, and its programs run as that
+/// person.
+fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandError> {
+    let users = arguments.allow_user.iter().cloned().map(Privilege::User);
+    let groups = arguments.allow_group.iter().cloned().map(Privilege::Group);
+    let capabilities = arguments.allow_capability.iter().copied().map(Privilege::Capability);
+    let allowed: Vec<Privilege> = users.chain(groups).chain(capabilities).collect();
+    match (geteuid().is_root(), is_fleet, allowed.first()) {
+        (true, true, _) => Ok(ServiceUsers::Own { allowed }),
+        (true, false, _) => Ok(ServiceUsers::Named),
+        (false, _, None) => {
+            tracing::info!(
+                "this agent is not root: all services run as its user, without ports below 1024, volumes on the network, or \
+                 users, groups and capabilities of the node"
+            );
+            Ok(ServiceUsers::Agent)
+        }
+        (false, _, Some(first)) => {
+            let option = first.option();
+            let message = "needs an agent that is root: others can run services as themselves alone";
+            Err(CommandError::new(format!("{option} {message}"))
+                .hint(format!("start the agent as root, or leave {option} out")))
+        }
+    }
+}
+
+/// Returns the configuration of the systemd that runs services; `None` if --systemd is not given.
+fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError> {
+    let mut config = match arguments.systemd {
+        None => return Ok(None),
+        Some(Manager::System) => SystemdConfig::system(),
+        Some(Manager::User) => {
+            let folder = variable("XDG_RUNTIME_DIR");
+            let missing = "a user's systemd is found by the variable XDG_RUNTIME_DIR, which is not set";
+            SystemdConfig::user(
+                folder.ok_or_else(|| CommandError::new(missing).hint("`--systemd system` uses the machine's"))?,
+            )
+        }
+    };
+    if let Some(folder) = &arguments.unit_dir {
+        config.unit_dir = folder.clone();
+    }
+    Ok(Some(config))
+}
+
+/// Returns the configuration for switching the node to the system of its base; `None` if the agent leaves the system alone.
+fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
+    let profile = arguments.system_profile.clone()?;
+    let mut environment = base_environment();
+    environment.extend(std::env::vars().filter(|(name, _)| name.starts_with("NIX_")));
+    // The switch may restart the agent. It runs in a unit of its own, so that it survives that; `--pipe` connects its output to
+    // the file that the agent gives it.
+    let apart = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];
+    let is_apart = std::path::Path::new("/run/systemd/system").exists() && arguments.system_run == *"/run";
+    Some(SystemConfig {
+        profile,
+        run: arguments.system_run.clone(),
+        environment,
+        sources: sources.clone(),
+        switch: if is_apart { apart.map(str::to_owned).to_vec() } else { Vec::new() },
+        reboot: arguments.reboot_command.split_whitespace().map(str::to_owned).collect(),
+        boot_id: arguments.boot_id.clone(),
+    })
+}
+
+/// Returns the agent's credentials: the token of a cluster that speaks plain HTTP; else the identity in its folder; else, or if
+/// --join has a new token, the identity that it gets by joining.
+async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
+    let servers = connect::server_urls(&arguments.cluster.server)?;
+    let folder = IdentityFolder::new(&arguments.data);
+    if servers.iter().all(|url| url.starts_with("http://")) {
+        if folder.identity().exists() {
+            let message =
+                format!("the node in {} has an identity, and never speaks plain HTTP", arguments.data.display());
+            return Err(CommandError::new(message).hint("name the servers by https://, or --data another folder"));
+        }
+        let token = match &arguments.plain {
+            Some(file) => Some(connect::read_local_token(file)?),
+            None => connect::local_token(&servers)?,
+        };
+        return token.map(Security::Plain).ok_or_else(|| {
+            CommandError::new("the cluster requires its token, and none was given")
+                .hint("ICEFIELD_TOKEN gives it; it is in the file `token` of the cluster's data folder")
+        });
+    }
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by("the agent has no identity", error);
+    let own = Identity::Node(arguments.node.clone());
+    let token = match join_token(arguments.join.as_deref(), folder.identity().exists())? {
+        Some(token) => Some(token.parse::<JoinToken>().map_err(|error| failed(&error))?),
+        None => None,
+    };
+    let anew = token.as_ref().is_some_and(|token| !folder.is_of(token.id()));
+    if let Some(content) = folder.load().map_err(|error| failed(&error))?
+        && !anew
+    {
+        let found = content.credential.as_ref().map(|credential| credential.identity().clone());
+        return match found {
+            Some(found) if found == own => {
+                let keyring = saved_keyring(folder, content);
+                // Servers may have been removed while the agent was off. It must not believe those any more.
+                if let Err(error) = keyring.survey(&servers).await {
+                    tracing::warn!(%error, "most of the servers are not trusted here; this node may have to join again");
+                }
+                Ok(Security::Tls(keyring))
+            }
+            found => {
+                let found = found.map_or_else(|| "nobody".into(), |found| found.to_string());
+                let message =
+                    format!("the identity in {} is that of {found}, and this is {own}", arguments.data.display());
+                Err(CommandError::new(message).hint("give each node a folder of its own"))
+            }
+        };
+    }
+    let Some(token) = token else {
+        return Err(CommandError::new(format!("node {} has not joined yet", arguments.node)).hint(format!(
+            "`icefield join-token create --node {}` makes a token, --join gives it to the agent",
+            arguments.node
+        )));
+    };
+    let content = icefield_client::join(&folder, &servers, &token, own.into()).await.map_err(|error| match error {
+        JoinError::Refused { source, .. } => match *source {
+            ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => CommandError::new(body.message)
+                .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node)),
+            source => CommandError::from(source),
+        },
+        other => failed(&other),
+    })?;
+    icefield_agent::accept_any_generation(&arguments.data).map_err(|error| failed(&error))?;
+    tracing::info!("this node has joined the cluster");
+    Ok(Security::Tls(saved_keyring(folder, content)))
+}
+
+/// Returns a keyring that writes its changes into the folder.
+fn saved_keyring(folder: IdentityFolder, content: KeyringContent) -> Keyring {
+    Keyring::with_listener(content, move |content| {
+        if let Err(error) = folder.save(content) {
+            tracing::warn!(%error, "cannot save the cluster's authorities; they are fetched again");
+        }
+    })
+}

@@ -1,0 +1,116 @@
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use icefield_api::BackupKeyRequest;
+use icefield_client::Client;
+use icefield_secrets::{RecoveryKey, ServerKey};
+
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::render::size;
+use crate::{connect, output};
+
+/// Saves the whole state of the cluster to a file
+///
+/// `icefield restore` makes a new cluster from it. Secrets and the private key of the certificate authority are encrypted in
+/// it. Only the key in the file of --key-out opens them: keep that file elsewhere.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// The file to write; it must not exist yet
+    file: PathBuf,
+    /// The file for the key that decrypts the backup's secrets; it must not exist yet
+    #[arg(long, value_name = "FILE")]
+    key_out: Option<PathBuf>,
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, CommandError> {
+    let client = connect::require(cluster)?;
+    let runtime = connect::runtime()?;
+    // Both files are created before the cluster is asked for anything: a backup without its key is worth little.
+    let file = NewFile::create(&arguments.file)?;
+    let key_file = arguments.key_out.as_ref().map(NewFile::create).transpose()?;
+    // The key is fetched before and after the state. If it was changed in between, it may not fit the backup.
+    let before = arguments.key_out.as_ref().map(|_| runtime.block_on(key(&client))).transpose()?.flatten();
+    let content = runtime.block_on(client.backup())?;
+    let after = arguments.key_out.as_ref().map(|_| runtime.block_on(key(&client))).transpose()?.flatten();
+    if before.as_ref().map(RecoveryKey::reveal) != after.as_ref().map(RecoveryKey::reveal) {
+        return Err(
+            CommandError::new("the key of the secrets was changed meanwhile; nothing was written").hint("run it again")
+        );
+    }
+    let path = arguments.file.display();
+    // The key is written first, so that a full disk never leaves a backup without its key.
+    let key_path = match (key_file, after) {
+        (Some(file), Some(key)) => Some(file.finish(key.reveal().as_bytes())?),
+        _ => None,
+    };
+    file.finish(&content)?;
+    output::line(&format!("{path} holds the state of the cluster ({})", size(content.len() as u64)))?;
+    match (&arguments.key_out, key_path) {
+        (Some(_), Some(path)) => {
+            let path = path.display();
+            output::line(&format!("{path} holds the key to what is sealed in it: keep it apart from the backup"))?;
+        }
+        (Some(_), None) => output::line("nothing in it is sealed, so there is no key to it")?,
+        (None, _) if !runtime.block_on(has_sealed(&client))? => {}
+        (None, _) => output::line(
+            "its secrets and the private key of its certificate authority are sealed: `icefield backup --key-out KEY` also \
+             writes what opens them; without that, a restore makes a new authority and every machine joins again",
+        )?,
+    }
+    Ok(0)
+}
+
+/// Returns true if the cluster has secrets or a certificate authority.
+async fn has_sealed(client: &Client) -> Result<bool, CommandError> {
+    Ok(!client.ca().await?.authorities.is_empty() || !client.secrets().await?.secrets.is_empty())
+}
+
+/// Returns the key of the cluster's secrets; `None` if there is none. It is encrypted for this process on its way.
+async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
+    let own = ServerKey::generate();
+    let answer = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
+    let Some(sealed) = answer.sealed else { return Ok(None) };
+    let key = RecoveryKey::answered(&own, &sealed);
+    key.map(Some).map_err(|error| CommandError::caused_by("the key of the secrets cannot be read", &error))
+}
+
+/// A new file that only this user can read. It is removed again unless it is finished.
+struct NewFile<'a> {
+    path: &'a Path,
+    file: File,
+    is_finished: bool,
+}
+
+impl<'a> NewFile<'a> {
+    fn create(path: &'a PathBuf) -> Result<Self, CommandError> {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(|error| {
+            let failed = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
+            match error.kind() {
+                ErrorKind::AlreadyExists => failed.hint("existing files are not overwritten; name another file"),
+                _ => failed,
+            }
+        })?;
+        Ok(Self { path, file, is_finished: false })
+    }
+
+    /// Writes the file's whole content, and waits until it is on the disk.
+    fn finish(mut self, content: &[u8]) -> Result<&'a Path, CommandError> {
+        let written = self.file.write_all(content).and_then(|()| self.file.sync_all());
+        written.map_err(|error| CommandError::caused_by(format!("cannot write {}", self.path.display()), &error))?;
+        self.is_finished = true;
+        Ok(self.path)
+    }
+}
+
+impl Drop for NewFile<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // An error here would hide the one that ended the command.
+            let _ = fs::remove_file(self.path);
+        }
+    }
+}

@@ -1,0 +1,329 @@
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use icefield_cluster::reconcile::place_offline;
+use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
+use icefield_infra::{Infrastructure, Layout};
+use icefield_provision::install::AGENT_PORT;
+use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
+use icefield_nix::{LockFile, neighbours};
+use icefield_placement::{Placement, Solution, Unplaced};
+use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
+use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
+
+use crate::args::SourceArgs;
+use crate::artefacts::Artefacts;
+use crate::building::BuildArguments;
+use crate::command_error::CommandError;
+use crate::output;
+use crate::paint::style;
+use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
+use crate::render::count;
+use crate::source::{Evaluated, Source};
+
+/// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring
+///
+/// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
+/// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
+/// needed are removed; nothing else in the folder is touched.
+#[derive(Debug, Args)]
+pub(crate) struct CompileArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// The format to write
+    #[arg(long, value_parser = formats())]
+    target: CompileFormat,
+    /// The folder to write to
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// Write the other replicas even if some fit nowhere
+    #[arg(long)]
+    allow_unplaced: bool,
+    /// The release of Kubernetes to write for
+    #[arg(long, value_name = "VERSION", default_value = "1.34", help_heading = "Other platforms")]
+    kubernetes_version: String,
+    /// The namespace of Kubernetes for services without one [default: the cluster's name]
+    #[arg(long, value_name = "NAME", help_heading = "Other platforms")]
+    namespace: Option<Name>,
+    #[command(flatten)]
+    kubernetes: KubernetesArgs,
+    #[command(flatten)]
+    build: BuildArguments,
+}
+
+/// Returns the files that a spec gives for another program.
+type Monitoring = fn(&Spec) -> Vec<NamedText>;
+
+/// The formats for monitoring, each with its name and its summary.
+const MONITORING: [(&str, &str, Monitoring); 3] = [
+    ("prometheus", "Recording and alerting rules for each objective", prometheus_rules),
+    ("openslo", "Each objective in OpenSLO v1", openslo),
+    ("grafana", "Dashboards for the cluster, its services and its objectives", grafana_dashboards),
+];
+
+/// Returns the files that the declarations beside a spec give.
+type MachineFiles = fn(&Spec, &Infrastructure) -> Vec<NamedText>;
+
+/// The formats for machines, each with its name, its summary, and the functions that it is for.
+const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
+    (
+        "terraform",
+        "The machines and other resources of clouds, for OpenTofu or Terraform",
+        |spec, all| if all.uses_terraform() { Layout::new(spec, all).files() } else { Vec::new() },
+        "terraform() and no pool in a cloud",
+    ),
+    (
+        "wsl",
+        "A script and the settings of WSL 2 for each Windows machine",
+        |spec, all| all.wsl_files(spec, &[AGENT_PORT, AGENT_PORT + 1]),
+        "machine = wsl()",
+    ),
+];
+
+/// The other orchestrators, each with its summary.
+const PLATFORMS: [(Platform, &str); 2] = [
+    (Platform::Kubernetes, "Objects of Kubernetes, with --istio also of Istio, and a kustomization.yaml"),
+    (Platform::Nomad, "A job of Nomad for each service and job"),
+];
+
+const ENVOY: &str = "envoy";
+
+#[derive(Debug, Clone, Copy)]
+enum CompileFormat {
+    Nodes(Target),
+    Monitoring(Monitoring),
+    Machines(MachineFiles, &'static str),
+    Envoy,
+    Platform(Platform),
+}
+
+fn formats() -> impl TypedValueParser<Value = CompileFormat> {
+    let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
+    let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
+    let envoy = PossibleValue::new(ENVOY).help("A configuration of Envoy for each gateway");
+    let machines = MACHINES.map(|(name, summary, ..)| PossibleValue::new(name).help(summary));
+    let platforms = PLATFORMS.map(|(platform, summary)| PossibleValue::new(platform.name()).help(summary));
+    let all = nodes.into_iter().chain(platforms).chain(machines).chain([envoy]).chain(monitoring);
+    PossibleValuesParser::new(all).try_map(|name| {
+        if let Some((platform, _)) = PLATFORMS.iter().find(|(platform, _)| platform.name() == name) {
+            return Ok(CompileFormat::Platform(*platform));
+        }
+        if let Some((.., files, function)) = MACHINES.iter().find(|(own, ..)| *own == name) {
+            return Ok(CompileFormat::Machines(*files, function));
+        }
+        match MONITORING.iter().find(|(own, ..)| *own == name) {
+            Some((.., files)) => Ok(CompileFormat::Monitoring(*files)),
+            None if name == ENVOY => Ok(CompileFormat::Envoy),
+            None => name.parse().map(CompileFormat::Nodes),
+        }
+    })
+}
+
+pub(super) fn targets() -> impl TypedValueParser<Value = Target> {
+    let values = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
+    PossibleValuesParser::new(values).try_map(|name| name.parse::<Target>())
+}
+
+impl CompileArgs {
+    pub(crate) fn delegation(&self) -> Delegation<'_> {
+        let CompileFormat::Platform(platform) = self.target else { return None };
+        let task = CompileTask {
+            source: SpecSource { platform, source: &self.source, build: &self.build },
+            kubernetes: &self.kubernetes,
+            kubernetes_version: &self.kubernetes_version,
+            namespace: self.namespace.as_ref(),
+            out: &self.out,
+        };
+        Some((platform, Task::Compile(task)))
+    }
+}
+
+pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
+    let start = Instant::now();
+    let load = || {
+        Source::find(&arguments.source)?
+            .load()
+            .map(|Evaluated { spec, infrastructure, .. }| (spec.resolve(), infrastructure))
+    };
+    match arguments.target {
+        CompileFormat::Nodes(target) => write_nodes(target, load()?, arguments, start),
+        CompileFormat::Monitoring(files) => write_texts(files(&load()?.0), &arguments.out, "slo()"),
+        CompileFormat::Machines(files, function) => {
+            let (spec, infrastructure) = load()?;
+            write_texts(files(&spec, &infrastructure), &arguments.out, function)
+        }
+        CompileFormat::Envoy => write_envoy(&load()?.0, arguments),
+        CompileFormat::Platform(_) => unreachable!("`Cli::run` has forwarded it to an add-on"),
+    }
+    .map(|()| 0)
+}
+
+fn write_nodes(
+    target: Target,
+    (spec, infrastructure): (ResolvedSpec, Infrastructure),
+    arguments: &CompileArgs,
+    start: Instant,
+) -> Result<(), CommandError> {
+    let (spec, left_out) = without_proxies(&spec);
+    for name in left_out {
+        let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor checked" } else { "" };
+        warn(&format!("{name} is left out, because only agents run Icefield's proxy{effect}"));
+    }
+    let (placement, plans) = plans(&spec, arguments.allow_unplaced)?;
+    let inexpressible = |error: icefield_emit::EmitError| CommandError::new(error.to_string());
+    let schedule = super::plan::schedule_of(&spec, &infrastructure, false)?;
+    let emitter =
+        Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?.with_schedule(schedule);
+    let mut artefacts = Artefacts::open(&arguments.out)?;
+    let mut shared = emitter.shared().map_err(inexpressible)?;
+    if target == Target::Nix {
+        complete_flake(&spec, Source::find(&arguments.source)?.folder(), &mut shared, &mut artefacts)?;
+        warn_of_gaps(&spec);
+    }
+    artefacts.write(shared)?;
+    for (name, pool) in infrastructure.kubernetes.iter().filter(|_| target == Target::Nix) {
+        let file = |module: NixModule| File { path: format!("kubernetes/{name}/{}", module.name), text: module.text };
+        artefacts.write(pool.modules().into_iter().map(file).collect())?;
+    }
+    // More threads than cores would only wait for the same disk.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let share = plans.len().div_ceil(threads).max(1);
+    let written = std::thread::scope(|scope| {
+        let workers: Vec<_> = plans
+            .chunks(share)
+            .map(|plans| {
+                let emitter = &emitter;
+                let folder = artefacts.folder();
+                let is_new = artefacts.is_new();
+                scope.spawn(move || {
+                    let mut paths = Vec::new();
+                    for plan in plans {
+                        let files = emitter.node(plan).map_err(inexpressible)?;
+                        paths.extend(Artefacts::write_files(folder, files, is_new)?);
+                    }
+                    Ok::<_, CommandError>(paths)
+                })
+            })
+            .collect();
+        let joined = workers.into_iter().map(|worker| {
+            worker.join().unwrap_or_else(|_| Err(CommandError::new("a part of the compilation broke off")))
+        });
+        joined.collect::<Result<Vec<_>, _>>()
+    })?;
+    written.into_iter().for_each(|paths| artefacts.add(paths));
+    let files = artefacts.finish()?;
+    output::line(&format!(
+        "wrote {files} files for {} and {} to {} in {:.2} s",
+        count(plans.len() as u64, "node"),
+        count(placement.len() as u64, "replica"),
+        arguments.out.display(),
+        start.elapsed().as_secs_f64(),
+    ))
+}
+
+/// Pins the inputs of the flake among `files`, and copies what its modules refer to from the declaration's `directory`.
+fn complete_flake(
+    spec: &Spec,
+    directory: &Path,
+    files: &mut [File],
+    artefacts: &mut Artefacts,
+) -> Result<(), CommandError> {
+    let failed = |error| CommandError::caused_by("cannot compile", &error);
+    if let Some(flake) = files.iter_mut().find(|file| file.path == "flake.nix") {
+        for (url, locked) in LockFile::read(directory).map_err(failed)?.flakes {
+            flake.text = flake.text.replace(&nix_string(&url), &nix_string(&locked));
+        }
+    }
+    let bases = spec.bases.iter().map(|(name, base)| (format!("bases/{name}"), &*base.modules));
+    let services = spec.units().map(|(name, unit)| (format!("services/{}", name.file_name()), unit.run.modules()));
+    for (destination, modules) in bases.chain(services).filter(|(_, modules)| !modules.is_empty()) {
+        for (path, source) in neighbours(directory, modules, &destination).map_err(failed)? {
+            artefacts.copy(&source, &path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Says what the NixOS systems still need from the user.
+fn warn_of_gaps(spec: &Spec) {
+    let may_have_hardware = |name: &Name| {
+        spec.bases.get(name).is_some_and(|base| {
+            base.flake.is_some()
+                || !base.modules.is_empty()
+                || base.nixos.keys().any(|key| key.starts_with("fileSystems"))
+        })
+    };
+    if let Some(node) = spec.fleet().find(|node| !node.machine.base.as_ref().is_some_and(may_have_hardware)) {
+        warn(&format!(
+            "{} cannot be built without a root file system and a boot loader: give its base a hardware module",
+            node.name
+        ));
+    }
+    if let Some((name, _)) = spec.units().find(|(_, unit)| matches!(unit.run, Run::Exec { .. })) {
+        warn(&format!(
+            "exec() services such as {name} need their programs and files from the base; nix() brings its own"
+        ));
+    }
+}
+
+fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {
+    let mut rest = spec.clone();
+    let left_out = rest.remove_proxies();
+    (rest.resolve(), left_out)
+}
+
+fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<NodePlan>), CommandError> {
+    let placement = place(spec, allow_unplaced)?;
+    let plans = compile(&Fleet { spec, units: &units_of(spec), addresses: &BTreeMap::new() }, &placement);
+    Ok((placement, plans))
+}
+
+/// Writes a file for each gateway. Its endpoints are those of the files for nodes.
+fn write_envoy(spec: &Spec, arguments: &CompileArgs) -> Result<(), CommandError> {
+    let (rest, _) = without_proxies(spec);
+    let (endpoints, mut files) = (endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1), Vec::new());
+    for (name, gateway) in spec.gateways() {
+        let ports = &spec.services[name].unit.ports;
+        let envoy = EnvoyGateway { gateway, ports, address: Ipv4Addr::UNSPECIFIED.into(), endpoints: &endpoints };
+        envoy.notes(&rest).iter().for_each(|note| warn(&format!("{name}: {note}")));
+        files.push((format!("{}.json", name.file_name()), format!("{:#}\n", envoy.static_config())));
+    }
+    write_texts(files, &arguments.out, "gateway()")
+}
+
+fn warn(text: &str) {
+    output::print_to_stderr(&format!("{} {text}\n", style("!").yellow()));
+}
+
+/// Writes the files that the calls of `function` give.
+pub(crate) fn write_texts(files: Vec<NamedText>, folder: &Path, function: &str) -> Result<(), CommandError> {
+    let mut artefacts = Artefacts::open(folder)?;
+    artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;
+    match artefacts.finish()? {
+        0 => output::line(&format!("wrote no files: the file declares no {function}")),
+        written => output::line(&format!("wrote {} to {}", count(written as u64, "file"), folder.display())),
+    }
+}
+
+/// Places every replica on the declared machines, all of them empty.
+fn place(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<Placement, CommandError> {
+    let (Solution { unplaced, .. }, placement) = place_offline(spec);
+    if !unplaced.is_empty() && !allow_unplaced {
+        return Err(refusal(&unplaced));
+    }
+    Ok(placement)
+}
+
+fn refusal(unplaced: &[Unplaced]) -> CommandError {
+    let error = CommandError::new(format!("{} replicas fit nowhere; nothing was written", unplaced.len()));
+    let error = unplaced.iter().take(3).fold(error, |error, unplaced| {
+        let reasons: Vec<String> =
+            unplaced.reasons.iter().map(|reason| format!("{}: {}", reason.rule, reason.fix)).collect();
+        error.cause(format!("{}: {}", unplaced.replica, reasons.join("; ")))
+    });
+    error.hint("`icefield plan` shows all of it; --allow-unplaced writes the rest")
+}

@@ -1,0 +1,147 @@
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use icefield_api::operations::{ListFollows, SetFollow};
+use icefield_api::{BranchName, ErrorCode, Follow, FollowOutcome, FollowRequest, GitUrl};
+use icefield_client::{Client, ClientError};
+use icefield_spec::{DeclarationName, Millis, Name, Revision};
+
+use super::apply::{FAILED, UNFINISHED};
+use crate::args::{ClusterArgs, DeclarationArgs, JsonArgs};
+use crate::command_error::CommandError;
+use crate::source::variables;
+use crate::ssh_keys::{read_ssh_keys, read_text};
+use crate::{connect, output, render};
+
+/// Has the cluster follow a branch of a repository elsewhere
+///
+/// The cluster fetches the branch, applies each new commit with your rights, and undoes or reports changes by other means. The
+/// command waits for the first round. Without a URL, it lists what is followed. At least one server must run `icefield git serve`.
+#[derive(Debug, Args)]
+pub(crate) struct FollowBranchArgs {
+    /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH; also http:// and git://
+    url: Option<GitUrl>,
+    #[command(flatten)]
+    part: DeclarationArgs,
+    /// The branch
+    #[arg(long, default_value = "main", requires = "url")]
+    branch: BranchName,
+    /// The folder of the repository with the declaration
+    #[arg(long, value_name = "PATH", requires = "url")]
+    folder: Option<String>,
+    /// The time between two fetches, at least 5s. The webhook that this command prints starts one at once
+    #[arg(long, value_name = "TIME", default_value = "1m", requires = "url")]
+    every: Millis,
+    /// The answer to changes by other means, such as `apply` and `scale`
+    #[arg(long, value_enum, default_value_t = Drift::Heal, requires = "url")]
+    drift: Drift,
+    /// Apply only commits that are signed by a key in this file, of SSH or OpenPGP; may be given several times
+    #[arg(long, value_name = "FILE", requires = "url")]
+    signer: Vec<PathBuf>,
+    /// The secret with USER:PASSWORD or a private SSH key for the repository, in the namespace of the declaration's team
+    #[arg(long, value_name = "SECRET", requires = "url")]
+    credentials: Option<Name>,
+    /// Push what the cluster has changed by itself to this branch, for review: digests of images, and numbers of replicas
+    #[arg(long, value_name = "BRANCH", requires = "url")]
+    review: Option<BranchName>,
+    /// Set the value that var("NAME") has in the file; may be given several times
+    #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", requires = "url")]
+    define: Vec<String>,
+    /// Return at once
+    #[arg(long, requires = "url")]
+    no_wait: bool,
+    /// Stop following. The declaration stays as it is
+    #[arg(long, conflicts_with = "url")]
+    stop: bool,
+    #[command(flatten)]
+    json: JsonArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Drift {
+    /// Undo them
+    Heal,
+    /// Only show them, here and as an event
+    Report,
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result<u8, CommandError> {
+    let client = connect::require(cluster)?;
+    let declaration = arguments.part.declaration.clone();
+    let name = DeclarationName::describe(declaration.as_ref());
+    connect::runtime()?.block_on(async {
+        if arguments.stop {
+            client.call(SetFollow, [], &FollowRequest { declaration, follow: None }).await?;
+            return output::line(&format!("{name} follows no branch any more, and stays as it is")).map(|()| 0);
+        }
+        let Some(url) = &arguments.url else {
+            let mut found = client.call(ListFollows, [], &()).await?;
+            found.follows.retain(|status| declaration.is_none() || status.declaration == declaration);
+            return match (arguments.json.json, found.follows.is_empty()) {
+                (true, _) => output::json(&found),
+                (false, true) => output::line("No branch is followed; `icefield follow URL` begins with one."),
+                (false, false) => output::print(&render::follows(&found.follows)),
+            }
+            .map(|()| 0);
+        };
+        let secret = icefield_gitops::random_hex()?;
+        let request = FollowRequest { declaration, follow: Some(arguments.follow(url, &secret)?) };
+        client.call(SetFollow, [], &request).await.map_err(|error| match &error {
+            ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.declaration.is_none() => {
+                CommandError::new(body.message.clone()).hint("a team follows a branch with -d NAMESPACE")
+            }
+            _ => error.into(),
+        })?;
+        output::line(&format!("{name} follows {} of {url}", arguments.branch))?;
+        output::line(&format!("its webhook is POST /hooks/{secret} at the HTTPS address of any git endpoint"))?;
+        if arguments.no_wait { Ok(0) } else { first_round(&client, request.declaration.as_ref()).await }
+    })
+}
+
+impl FollowBranchArgs {
+    fn follow(&self, url: &GitUrl, secret: &str) -> Result<Follow, CommandError> {
+        let mut signers = Vec::new();
+        for file in &self.signer {
+            match read_text(file)? {
+                text if text.starts_with("-----BEGIN PGP PUBLIC KEY BLOCK") => signers.push(text),
+                _ => signers.extend(read_ssh_keys(std::slice::from_ref(file))?.iter().map(ToString::to_string)),
+            }
+        }
+        Ok(Follow {
+            url: url.clone(),
+            branch: self.branch.clone(),
+            folder: self.folder.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
+            every: self.every,
+            heal: self.drift == Drift::Heal,
+            signers,
+            credentials: self.credentials.clone(),
+            review: self.review.clone(),
+            variables: variables(&self.define)?,
+            hook: Revision::of(secret),
+        })
+    }
+}
+
+/// Waits for the first round, and shows its outcome.
+async fn first_round(client: &Client, declaration: Option<&DeclarationName>) -> Result<u8, CommandError> {
+    /// The time within which a running endpoint begins a round.
+    const CLAIMED: Duration = Duration::from_secs(10);
+    let start = Instant::now();
+    loop {
+        let follows = client.call(ListFollows, [], &()).await?.follows;
+        let status = follows.into_iter().find(|status| status.declaration.as_ref() == declaration);
+        let status = status.ok_or_else(|| CommandError::new("somebody has ended it meanwhile"))?;
+        if let Some(outcome) = status.report.as_ref().map(|report| report.outcome) {
+            output::print(&render::follows(&[status]))?;
+            return Ok(if matches!(outcome, FollowOutcome::Failed | FollowOutcome::Unreachable) { FAILED } else { 0 });
+        }
+        if status.turn.is_none() && start.elapsed() > CLAIMED {
+            let error = CommandError::new("no server has begun to fetch it").code(UNFINISHED);
+            return Err(
+                error.hint("it begins as soon as one runs `icefield git serve`; `icefield dev` needs --push for that")
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}

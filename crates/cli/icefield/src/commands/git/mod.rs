@@ -1,0 +1,114 @@
+mod options;
+mod serve;
+
+use std::io::Read as _;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use icefield_api::SshKey;
+use icefield_api::operations::ListRepositories;
+use icefield_gitops::ask_socket;
+
+use self::options::EndpointArgs;
+use self::serve::GitServeArgs;
+pub(crate) use self::serve::check_programs;
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::building::BuildArguments;
+use crate::command_error::CommandError;
+use crate::environment::variable;
+use crate::{connect, output, push, render};
+
+/// Serves `git push`, and lists the repositories
+///
+/// A push to the endpoint of any server deploys the branch: `main` is production, and any other one an environment of its own.
+/// docs/push.md has the whole story.
+#[derive(Debug, Args)]
+pub(crate) struct GitArgs {
+    #[command(subcommand)]
+    command: GitCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum GitCommand {
+    /// Lists the repositories of your namespaces, with their branches
+    List {
+        #[command(flatten)]
+        json: JsonArgs,
+    },
+    /// Prints the cluster's certificate authority, which git needs for HTTPS unless the endpoints have a certificate of their own
+    Authority,
+    Serve(Box<GitServeArgs>),
+    /// Prints the line of authorized_keys for a user's key; it is the AuthorizedKeysCommand of the system's sshd
+    Keys(SshdKeyArgs),
+    /// Runs the command of a user whom sshd has let in
+    #[command(hide = true)]
+    Shell(SshdKeyArgs),
+    /// Answers one request of an endpoint
+    #[command(hide = true)]
+    Session {
+        #[command(flatten)]
+        endpoint: Box<EndpointArgs>,
+        folder: PathBuf,
+    },
+    /// Builds a commit within a sandbox
+    #[command(hide = true)]
+    Build(Box<BuildArguments>),
+}
+
+/// A key that has reached the system's sshd.
+#[derive(Debug, Args)]
+struct SshdKeyArgs {
+    /// The endpoint's socket
+    #[arg(long, value_name = "PATH")]
+    socket: PathBuf,
+    /// The key's type: %t
+    kind: String,
+    /// The key in base 64: %k
+    key: String,
+}
+
+impl SshdKeyArgs {
+    fn ask(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
+        let key: SshKey =
+            format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
+        let code = ask_socket(&self.socket, key.clone(), command);
+        Ok((key, code.map_err(|error| CommandError::caused_by("the git endpoint does not answer", &error))?))
+    }
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, CommandError> {
+    match arguments.command {
+        GitCommand::List { json } => {
+            let found = connect::runtime()?.block_on(connect::require(cluster)?.call(ListRepositories, [], &()))?;
+            if json.json { output::json(&found) } else { output::print(&render::repositories(&found.repositories)) }
+                .map(|()| 0)
+        }
+        GitCommand::Authority => {
+            let trust = connect::runtime()?.block_on(connect::require(cluster)?.trust())?;
+            output::content(&trust.bundle.to_pem()).map(|()| 0)
+        }
+        GitCommand::Serve(arguments) => serve::run(cluster, &arguments),
+        GitCommand::Keys(arguments) => {
+            if let (key, 0) = arguments.ask(None)? {
+                let (program, socket) = (std::env::current_exe()?, arguments.socket.display());
+                output::line(&format!(
+                    "restrict,command=\"'{}' git shell --socket '{socket}' {key}\" {key}",
+                    program.display()
+                ))?;
+            }
+            Ok(0)
+        }
+        GitCommand::Shell(arguments) => {
+            let text = |name| variable(name).unwrap_or_default().to_string_lossy().into_owned();
+            arguments.ask(Some((text("SSH_ORIGINAL_COMMAND"), text("GIT_PROTOCOL")))).map(|(_, code)| code)
+        }
+        GitCommand::Session { endpoint, folder } => {
+            push::run(&endpoint.session(cluster, &folder)?, &endpoint.workshop())
+        }
+        GitCommand::Build(build) => {
+            let mut job = String::new();
+            std::io::stdin().read_to_string(&mut job)?;
+            Ok(push::work(serde_json::from_str::<push::BuildJob>(&job).map_err(std::io::Error::other)?, *build))
+        }
+    }
+}

@@ -1,0 +1,127 @@
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring, KeyringContent};
+use icefield_pki::ExpectedPeer;
+use icefield_gitops::{Connections, Folders, Network, SandboxSettings, Session};
+
+use crate::args::ClusterArgs;
+use crate::building::BuildArguments;
+use crate::command_error::CommandError;
+use crate::connect;
+use crate::daemon::die_with_parent;
+use crate::environment::variable;
+use crate::push::Workshop;
+
+/// The options that an endpoint shares with its sessions.
+#[derive(Debug, Clone, Args)]
+pub(super) struct EndpointArgs {
+    /// The folder of the server on this machine. The endpoint uses its certificate
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The folder for copies of repositories and for what builds keep; by default that of --data, with `-git` added
+    #[arg(long, value_name = "DIR")]
+    work: Option<PathBuf>,
+    /// The network of builds and of fetches from followed repositories
+    #[arg(long, value_enum, default_value_t = BuildNetwork::Outside)]
+    build_network: BuildNetwork,
+    /// Speak plain HTTP on this machine, with the token in this file
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(super) plain: Option<PathBuf>,
+    /// End when the process that started this one ends
+    #[arg(long, hide = true, value_name = "PID")]
+    pub(super) die_with_parent: Option<i32>,
+    #[command(flatten)]
+    build: BuildArguments,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum BuildNetwork {
+    /// Other machines, but neither this one's loopback addresses nor a cloud's metadata service
+    Outside,
+    /// Everything that this machine reaches
+    Host,
+    /// Nothing
+    None,
+}
+
+impl EndpointArgs {
+    pub(super) fn folders(&self) -> Result<Folders, CommandError> {
+        let beside = || PathBuf::from(format!("{}-git", self.data.components().as_path().display()));
+        let work = self.work.clone().unwrap_or_else(beside);
+        Folders::open(&work).map_err(|error| CommandError::caused_by(format!("cannot use {}", work.display()), &error))
+    }
+
+    /// Reads the server's identity, which the server renews.
+    pub(super) fn identity(&self) -> Result<KeyringContent, CommandError> {
+        let failed = || format!("{} has no identity of a server", self.data.display());
+        let found =
+            IdentityFolder::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
+        found.ok_or_else(|| {
+            CommandError::new(failed()).hint("--data names the folder of a server that has joined its cluster")
+        })
+    }
+
+    /// Returns the connections to the cluster, and the keyring that they use if they have TLS.
+    pub(super) fn connections(&self, cluster: &ClusterArgs) -> Result<(Connections, Option<Keyring>), CommandError> {
+        let named = connect::server_urls(&cluster.server)?;
+        if named.is_empty() {
+            return Err(CommandError::new("no server is named")
+                .hint("--server https://ADDRESS:PORT names the one of this machine"));
+        }
+        if let Some(file) = &self.plain {
+            let http = Http::local(HttpOptions::default(), &connect::read_local_token(file)?);
+            return Ok((Connections { http, servers: named }, None));
+        }
+        let identity = self.identity()?;
+        let others = identity.urls(&[]).into_iter().filter(|url| !named.contains(url));
+        let servers = named.iter().cloned().chain(others).collect();
+        let keyring = Keyring::new(identity);
+        Ok((Connections { http: keyring.http(HttpOptions::default(), ExpectedPeer::Server), servers }, Some(keyring)))
+    }
+
+    /// Returns the command that runs a session of this process, without the session's folder.
+    pub(super) fn session_command(&self, cluster: &ClusterArgs) -> Vec<OsString> {
+        let network = self.build_network.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default();
+        let mut command = vec![crate::own_binary(), "git".into(), "session".into(), "--build-network".into(), network];
+        command.extend(["--die-with-parent".into(), std::process::id().to_string().into()]);
+        command.extend(["--server".into(), cluster.server.join(",").into()]);
+        for (option, path) in
+            [("--data", Some(&self.data)), ("--work", self.work.as_ref()), ("--plain", self.plain.as_ref())]
+        {
+            command.extend(path.into_iter().flat_map(|path| [option.into(), path.into()]));
+        }
+        command.extend(self.build.arguments());
+        command
+    }
+
+    /// Opens the session with this folder.
+    pub(super) fn session(&self, cluster: &ClusterArgs, folder: &Path) -> Result<Session, CommandError> {
+        self.die_with_parent.map_or(Ok(()), die_with_parent)?;
+        Ok(Session::open(folder, self.folders()?, self.connections(cluster)?.0, variable("PATH").unwrap_or_default())?)
+    }
+
+    pub(super) fn workshop(&self) -> Workshop {
+        let network = match self.build_network {
+            BuildNetwork::Outside => Network::Outside,
+            BuildNetwork::Host => Network::Host,
+            BuildNetwork::None => Network::None,
+        };
+        // Within the sandbox, Nix builds as its only user.
+        let nix = format!("{}\nbuild-users-group =\n", variable("NIX_CONFIG").unwrap_or_default().display());
+        let authorities = connect::authorities_file();
+        let mut variables = vec![("NIX_CONFIG".into(), nix.into())];
+        variables.extend(
+            ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"]
+                .map(|name| (name.into(), authorities.clone().into())),
+        );
+        let (program, search_path) = (crate::own_binary().into(), variable("PATH").unwrap_or_default());
+        // Files in /etc/ssl/certs are there anyway.
+        let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
+        Workshop {
+            sandbox: SandboxSettings { program, search_path, network, readable, variables },
+            build: self.build.clone(),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+use std::net::SocketAddr;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use icefield_cache::certificate_config;
+use icefield_client::{Client, Keyring};
+use icefield_listen::Security;
+use icefield_gitops::{Developer, Endpoint, HostKey, serve_https, serve_rounds, serve_socket, serve_ssh};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::task::JoinSet;
+
+use super::options::EndpointArgs;
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
+use crate::open_files::{allow_many_files, keep_open_files};
+use crate::ssh_keys::{read_ssh_keys, read_text};
+use crate::{connect, dev};
+
+/// Runs the git endpoint of the server on this machine
+///
+/// It takes pushes, and fetches the branches that the cluster follows. It needs git and bubblewrap, and for builds slirp4netns,
+/// ip, and Nix or Podman. Run one beside every server: they share the repositories and the SSH host key.
+#[derive(Debug, Args)]
+pub(super) struct GitServeArgs {
+    /// Serve SSH at this address
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    ssh: Option<SocketAddr>,
+    /// Serve HTTPS at this address, for pushes with a token and for webhooks
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    https: Option<SocketAddr>,
+    /// The certificate chain for HTTPS; by default the server's own, which is for the name server.icefield
+    #[arg(long, value_name = "FILE", requires = "certificate_key")]
+    certificate: Option<PathBuf>,
+    /// The private key of --certificate
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    certificate_key: Option<PathBuf>,
+    /// Serve the system's own sshd on this socket. Members of --socket-group can use it, and so be any user
+    #[arg(long, value_name = "PATH")]
+    socket: Option<PathBuf>,
+    /// The group of the account that sshd runs the forced command as
+    #[arg(long, value_name = "GROUP", requires = "socket")]
+    socket_group: Option<String>,
+    /// With --plain: the file with the developer's public keys
+    #[arg(long, hide = true, value_name = "FILE")]
+    developer_key: Vec<PathBuf>,
+    /// Derive the host key from this file instead of the cluster's secret
+    #[arg(long, hide = true, value_name = "FILE")]
+    host_secret: Option<PathBuf>,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+}
+
+/// The interval at which the server's certificate is read again.
+const RELOAD: Duration = Duration::from_secs(5);
+
+pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8, CommandError> {
+    let options = &arguments.endpoint;
+    options.die_with_parent.map_or(Ok(()), die_with_parent)?;
+    keep_open_files();
+    log_to_stderr();
+    allow_many_files();
+    check_programs()?;
+    let (connections, keyring) = options.connections(cluster)?;
+    let developer = match &options.plain {
+        Some(file) => {
+            Some(Developer { keys: read_ssh_keys(&arguments.developer_key)?, token: connect::read_local_token(file)? })
+        }
+        None => None,
+    };
+    let client = connections.client(None);
+    let endpoint = Endpoint::new(client.clone(), developer, options.session_command(cluster), options.folders()?)?;
+    connect::runtime()?.block_on(async {
+        let serving = async {
+            let _tasks = start(arguments, &endpoint, &client, keyring.as_ref()).await?;
+            // After an upgrade, systemd starts the new program.
+            while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
+                tokio::time::sleep(RELOAD).await;
+            }
+            tracing::info!("the program was replaced, so this process ends");
+            Ok(0)
+        };
+        // Also during the start, which needs the cluster: after a long time off, the server has yet to replace its certificate.
+        let reloading = async {
+            loop {
+                tokio::time::sleep(RELOAD).await;
+                if let (Some(keyring), Ok(identity)) = (&keyring, options.identity()) {
+                    keyring.update(|content| *content = identity);
+                }
+            }
+        };
+        tokio::select! {
+            ended = serving => ended,
+            never = reloading => never,
+            _ = shutdown_signal() => Ok(0),
+        }
+    })
+}
+
+/// Refuses to start without the programs that every push needs.
+pub(crate) fn check_programs() -> Result<(), CommandError> {
+    for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
+        if Command::new(program).arg("--version").output().is_err() {
+            return Err(CommandError::new(format!("pushes need the program {program}"))
+                .hint(format!("Debian: apt install {package}")));
+        }
+    }
+    Ok(())
+}
+
+/// Starts to serve. It ends when the returned tasks are dropped.
+async fn start(
+    arguments: &GitServeArgs,
+    endpoint: &Arc<Endpoint>,
+    client: &Client,
+    keyring: Option<&Keyring>,
+) -> Result<JoinSet<()>, CommandError> {
+    let listen = async |address: SocketAddr| {
+        let listener = if keyring.is_some() { TcpListener::bind(address).await } else { dev::listen(address) };
+        listener.map_err(|error| CommandError::caused_by(format!("cannot listen on {address}"), &error))
+    };
+    let mut tasks = JoinSet::new();
+    tasks.spawn(serve_rounds(Arc::clone(endpoint)));
+    if let Some(address) = arguments.https {
+        let security = match (&arguments.certificate, &arguments.certificate_key, keyring) {
+            (Some(chain), Some(key), _) => Security::Certificate(
+                certificate_config(&read_text(chain)?, &read_text(key)?)
+                    .map_err(|error| CommandError::caused_by(format!("{} cannot be used", chain.display()), &error))?,
+            ),
+            (_, _, keyring) => keyring.cloned().map_or(Security::Plain, Security::Keyring),
+        };
+        tasks.spawn(serve_https(Arc::clone(endpoint), listen(address).await?, security));
+        tracing::info!(%address, "serving HTTP");
+    }
+    if let Some(path) = &arguments.socket {
+        let listener = open_socket(path, arguments.socket_group.as_deref())
+            .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", path.display()), &error))?;
+        tasks.spawn(serve_socket(Arc::clone(endpoint), listener));
+    }
+    if let Some(address) = arguments.ssh {
+        let key = loop {
+            let found = match &arguments.host_secret {
+                Some(file) => Ok(HostKey::derive(read_text(file)?.as_bytes())),
+                None => HostKey::of_cluster(client).await,
+            };
+            match found {
+                Err(error) if error.is_passing() => tracing::warn!(%error, "waiting for the host key"),
+                found => break found?,
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        let listener = listen(address).await?;
+        tracing::info!(%address, "serving SSH with the host key {}", key.fingerprint());
+        tasks.spawn(serve_ssh(Arc::clone(endpoint), listener, key));
+    }
+    Ok(tasks)
+}
+
+fn open_socket(path: &Path, group: Option<&str>) -> std::io::Result<UnixListener> {
+    if path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket()) {
+        std::fs::remove_file(path)?;
+    }
+    // Nobody may connect before it has its group.
+    let usual = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o177));
+    let listener = UnixListener::bind(path);
+    rustix::process::umask(usual);
+    let listener = listener?;
+    if let Some(group) = group {
+        if !Command::new("chgrp").args(["--", group]).arg(path).status()?.success() {
+            return Err(std::io::Error::other(format!("it cannot be given to the group {group}")));
+        }
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
+    }
+    Ok(listener)
+}

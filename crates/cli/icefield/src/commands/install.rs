@@ -1,0 +1,396 @@
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::Args;
+use icefield_agent::is_public;
+use icefield_provision::install::{
+    FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey,
+};
+use icefield_pki::{Bundle, JoinToken};
+use icefield_spec::{Millis, Name};
+
+use super::apply::confirmed;
+use super::join_token::{self, TokenHolder};
+use super::login::log_in;
+use super::machine::server_urls;
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::login_file::LoginFile;
+use crate::paint::style;
+use crate::token_argument::token_or_file;
+use crate::{connect, output};
+
+/// The time for which the token of a machine is valid. It is used at once.
+const TOKEN_VALIDITY: Millis = Millis::new(600_000);
+
+/// Sets up a Linux or NixOS machine as a node, or also as a server
+///
+/// It shows what it will do, asks, copies this program to /usr/local/bin, writes units for systemd, and starts them. The machine
+/// joins the cluster that you are logged in to, or forms a new one. The command can be repeated. It needs root, or sudo without
+/// a password. On NixOS, the units of the node's base take over at the first `icefield apply`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct InstallArgs {
+    /// The machine, if it is not this one
+    #[arg(long, value_name = "ssh://USER@HOST")]
+    on: Option<SshTarget>,
+    /// Form a new cluster with this machine as its first server, and log in to it
+    #[arg(long, conflicts_with_all = ["as_server", "token"])]
+    new_cluster: bool,
+    /// Run a server, too; a cluster should have three or five
+    #[arg(long)]
+    as_server: bool,
+    /// Give the server a git endpoint, for `git push` and `icefield follow`. The machine needs git and bubblewrap
+    #[arg(long)]
+    git: bool,
+    /// Run only the server, and no replicas
+    #[arg(long)]
+    no_agent: bool,
+    /// The name of its node and its server; by default its host name
+    #[arg(long)]
+    name: Option<Name>,
+    /// Its address for the other machines; by default its only private one, or else that of --on
+    #[arg(long)]
+    address: Option<IpAddr>,
+    /// Join the cluster of --server with this token, or with the one in @FILE, instead of making one with your login
+    #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    token: Option<String>,
+    /// Let a machine join again after its removal or a restore. Its node keeps its volumes. Its server, if that is no member, is
+    /// stopped and its data directory renamed; --as-server starts a new one
+    #[arg(long, conflicts_with = "new_cluster")]
+    rejoin: bool,
+    /// Install this program instead of the running one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    #[command(flatten)]
+    ssh: SshArgs,
+    /// Show the plan with the whole text of the units, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// The option for the SSH program.
+#[derive(Debug, Clone, Args)]
+pub(super) struct SshArgs {
+    /// The SSH program with its options, separated by spaces
+    #[arg(long, env = "ICEFIELD_SSH", value_name = "COMMAND", default_value = "ssh")]
+    ssh: String,
+}
+
+impl SshArgs {
+    /// Returns the shell of a machine. `options` are further ones for SSH.
+    pub(super) fn shell(&self, target: SshTarget, options: &[&str]) -> Shell {
+        Shell::Ssh {
+            command: self.ssh.split_whitespace().chain(options.iter().copied()).map(str::to_owned).collect(),
+            target,
+        }
+    }
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, CommandError> {
+    // The file may be a pipe, which can be read only once.
+    let token = arguments.token.as_deref().map(token_or_file).transpose()?;
+    let arguments = &InstallArgs { token, ..arguments.clone() };
+    let shell = arguments.on.clone().map_or(Shell::Local, |target| arguments.ssh.shell(target, &[]));
+    let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
+    let survey = Survey::of(&shell).map_err(|error| {
+        CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
+            .hint("it needs root or sudo without a password, and on another machine a login by SSH; --ssh gives options for that")
+    })?;
+    let installation = arguments.installation(cluster, &survey, place)?;
+    let steps = installation.steps(&survey);
+    let Installation { name, address, .. } = &installation;
+    let roles = [("a server", installation.server), ("a node", installation.agent)];
+    let roles = roles.iter().filter(|(_, is)| *is).map(|(role, _)| *role).collect::<Vec<_>>().join(" and ");
+    let of = if arguments.new_cluster {
+        "a new cluster".into()
+    } else {
+        format!("the cluster at {}", installation.servers[0])
+    };
+    if steps.is_empty() {
+        output::line(&format!("{} {name} is {roles} already", style("✓").green()))?;
+        return if arguments.new_cluster && !arguments.dry_run {
+            take_admin_token(&shell, &installation).map(|()| 0)
+        } else {
+            Ok(0)
+        };
+    }
+    output::line(&format!("{place} becomes {roles} of {of}, as {name} at {address}:"))?;
+    if installation.rejoins {
+        let reason = if arguments.rejoin {
+            ", and stop the replicas that this cluster does not know"
+        } else {
+            ", because the node's certificate has expired"
+        };
+        output::line(&format!("{} join again{reason}", style("+").green()))?;
+    }
+    if installation.agent && is_public(*address) {
+        output::line(&format!(
+            "{} close the ports of replicas to the outside, because the address is public",
+            style("+").green()
+        ))?;
+    }
+    for step in &steps {
+        output::line(&format!("{} {step}", style("+").green()))?;
+        if let (Step::WriteUnit(unit), true) = (step, arguments.dry_run) {
+            output::print(&unit.text.lines().map(|line| format!("    {line}\n")).collect::<String>())?;
+        }
+    }
+    if arguments.dry_run {
+        return Ok(0);
+    }
+    if !arguments.yes && !confirmed("Install?")? {
+        return Err(CommandError::new("nothing was changed"));
+    }
+    for step in &steps {
+        let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
+        installation.take(step, &shell, first).map_err(|error| {
+            CommandError::caused_by(format!("cannot {step}"), &error)
+                .hint("the same command goes on when the cause is gone")
+        })?;
+    }
+    output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
+    if arguments.new_cluster {
+        take_admin_token(&shell, &installation)?;
+    }
+    Ok(0)
+}
+
+impl InstallArgs {
+    /// Returns the order for a step that starts something for the first time.
+    fn first_start(
+        &self,
+        step: &Step,
+        cluster: &ClusterArgs,
+        shell: &Shell,
+        survey: &Survey,
+        installation: &Installation,
+    ) -> Result<Option<FirstStart>, CommandError> {
+        let token = match step {
+            Step::StartServer if survey.server.is_some() && !installation.retires_server => return Ok(None),
+            Step::StartServer if self.new_cluster => return Ok(Some(FirstStart::NewCluster)),
+            Step::StartServer => self.join_token(cluster, TokenHolder::Server)?,
+            Step::StartAgent if installation.rejoins => {
+                self.join_token(cluster, TokenHolder::Node(Some(installation.name.clone())))?
+            }
+            Step::StartAgent if survey.node.is_some() => return Ok(None),
+            Step::StartAgent if self.new_cluster => first_node_token(shell, installation)?,
+            // A token for any new node cannot push out another machine that has the same host name.
+            Step::StartAgent => self.join_token(cluster, TokenHolder::Node(None))?,
+            Step::RetireServer | Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => {
+                return Ok(None);
+            }
+        };
+        Ok(Some(FirstStart::Join(token)))
+    }
+
+    /// Decides what the machine is to run, and refuses what would harm it.
+    fn installation(&self, cluster: &ClusterArgs, survey: &Survey, place: &str) -> Result<Installation, CommandError> {
+        if !survey.has_systemd {
+            return Err(CommandError::new(format!("{place} does not run systemd")));
+        }
+        let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
+        if known.iter().any(|name| name.is_empty()) {
+            return Err(CommandError::new(format!(
+                "{place} has joined a cluster in another way, from an image, by its NixOS configuration or by hand"
+            ))
+            .hint("`icefield upgrade` replaces its program; docs/install.md shows how to remove it"));
+        }
+        let name = match (&self.name, known.first()) {
+            (Some(name), _) => name.clone(),
+            (None, known) => Name::new(known.map_or(&survey.host_name, |name| name)).map_err(|error| {
+                CommandError::caused_by("the host name cannot name a node", &error).hint("--name gives another one")
+            })?,
+        };
+        if let Some(other) = known.iter().find(|known| **known != name.as_str()) {
+            return Err(CommandError::new(format!("{place} is {other} already, and cannot be renamed"))
+                .hint("leave --name out"));
+        }
+        let is_foreign_node = survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)?;
+        let retires_server = self.has_foreign_server(cluster, survey, &name)?;
+        if (is_foreign_node || retires_server) && !self.rejoin {
+            let role = if is_foreign_node { "node" } else { "server" };
+            return Err(CommandError::new(format!(
+                "{place} is a {role} of another cluster, or was removed from this one"
+            ))
+            .hint(
+                "--rejoin lets it join this cluster, and keeps its data; docs/install.md shows how to remove the data",
+            ));
+        }
+        let server = self.runs_server(survey.server.is_some() && !retires_server)?;
+        let address = self.address(survey, place)?;
+        let has_expired = survey.node_expiry.is_some_and(|expiry| expiry <= connect::now());
+        // A token does not tell whether the node was removed.
+        let rejoin_token = if self.rejoin && !self.no_agent { self.token()? } else { None };
+        if rejoin_token.as_ref().is_some_and(|token| Some(token.id()) == survey.node_token) {
+            return Err(CommandError::new(format!("{name} has joined with this token before"))
+                .hint(format!("`icefield join-token create --node {name}` makes a new one")));
+        }
+        let program = Program::read(&self.program.clone().unwrap_or_else(|| crate::own_binary().into()))?;
+        Ok(Installation {
+            name,
+            address,
+            server,
+            git: self.git,
+            is_nixos: survey.is_nixos,
+            agent: !self.no_agent,
+            rejoins: !self.no_agent
+                && survey.node.is_some()
+                && (is_foreign_node || has_expired || rejoin_token.is_some()),
+            retires_server,
+            servers: self.servers(cluster, address)?,
+            program,
+        })
+    }
+
+    /// Returns true if the machine is to run a server, and refuses options that do not fit that.
+    fn runs_server(&self, has_server: bool) -> Result<bool, CommandError> {
+        // The program of a server that is there already would change, so its unit is kept up to date, too.
+        let server = self.new_cluster || self.as_server || has_server;
+        if self.no_agent && !server {
+            return Err(
+                CommandError::new("--no-agent leaves nothing to install").hint("add --as-server or --new-cluster")
+            );
+        }
+        if self.git && !server {
+            return Err(
+                CommandError::new("a git endpoint runs beside a server").hint("add --as-server or --new-cluster")
+            );
+        }
+        if self.token.is_some() && server && !has_server && !self.no_agent {
+            return Err(CommandError::new("a token is for a server or for a node, and this machine is to be both")
+                .hint("install the server with --no-agent first, then the node with another token"));
+        }
+        Ok(server)
+    }
+
+    /// Returns true if the machine has a server that was removed, or that belongs to the cluster from before a restore.
+    fn has_foreign_server(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+        if self.new_cluster || survey.server.is_none() || !survey.server_has_state {
+            return Ok(false);
+        }
+        // A join token gives no list of the members.
+        if let Some(token) = self.token()? {
+            return Ok(survey.server_was_removed || !trusts(survey.server_bundle.as_ref(), &token));
+        }
+        let members = connect::runtime()?.block_on(connect::require(cluster)?.members())?;
+        Ok(!members.servers.iter().any(|server| server.name == name.as_str()))
+    }
+
+    /// Chooses the address of the machine's server and node.
+    fn address(&self, survey: &Survey, place: &str) -> Result<IpAddr, CommandError> {
+        let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
+        let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
+            let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
+                .hint("--address names one")
+        })?;
+        if !self.no_agent && is_public(address) && !survey.has_nft && !survey.is_nixos {
+            return Err(CommandError::new(format!(
+                "{address} is public, and {place} has no nftables to protect its replicas"
+            ))
+            .hint("Debian: apt install nftables"));
+        }
+        Ok(address)
+    }
+
+    /// Returns false if the node that a machine is already does not belong to the cluster that it is to be installed for.
+    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+        if self.new_cluster {
+            return Ok(survey.server.is_some());
+        }
+        if let Some(token) = self.token()? {
+            return Ok(trusts(survey.node_bundle.as_ref(), &token));
+        }
+        let status = connect::runtime()?.block_on(connect::require(cluster)?.status(None, connect::NO_WAIT))?;
+        Ok(status.nodes.iter().any(|node| node.name == *name && node.enrolled))
+    }
+
+    /// Returns the URLs of the servers of the machine's cluster.
+    fn servers(&self, cluster: &ClusterArgs, address: IpAddr) -> Result<Vec<String>, CommandError> {
+        let urls = if self.new_cluster {
+            let own = vec![format!("https://{}", SocketAddr::new(address, SERVER_PORT))];
+            if let Some(login) = LoginFile::load()?.filter(|login| !login.has(&own)) {
+                return Err(CommandError::new(format!(
+                    "you are logged in to the cluster at {}",
+                    login.servers.join(", ")
+                ))
+                .hint("another ICEFIELD_HOME keeps the login to the new cluster apart"));
+            }
+            own
+        } else if self.token.is_some() {
+            connect::server_urls(&cluster.server)?
+        } else {
+            let client = connect::find(cluster)?.ok_or_else(|| {
+                CommandError::new("you are logged in to no cluster").hint(
+                    "`icefield login URL`, or use --on from a machine that is logged in; --new-cluster forms a new one",
+                )
+            })?;
+            connect::runtime()?.block_on(server_urls(&client))?
+        };
+        // They become words of a unit.
+        let is_word = |url: &String| {
+            url.starts_with("https://") && url.bytes().all(|b| b.is_ascii_alphanumeric() || b":/.-_[]".contains(&b))
+        };
+        match !urls.is_empty() && urls.iter().all(is_word) {
+            true => Ok(urls),
+            false => {
+                Err(CommandError::new("the cluster's servers are not named")
+                    .hint("write --server https://10.0.0.1:7700"))
+            }
+        }
+    }
+
+    /// Returns the token of `--token`.
+    fn token(&self) -> Result<Option<JoinToken>, CommandError> {
+        self.token.as_deref().map(parse).transpose()
+    }
+
+    fn join_token(&self, cluster: &ClusterArgs, holder: TokenHolder) -> Result<JoinToken, CommandError> {
+        match self.token()? {
+            Some(token) => Ok(token),
+            None => {
+                connect::runtime()?.block_on(join_token::create(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
+            }
+        }
+    }
+}
+
+/// Returns true if `bundle` has the CA that `token` names.
+fn trusts(bundle: Option<&Bundle>, token: &JoinToken) -> bool {
+    bundle.is_some_and(|bundle| bundle.contains(token.authority()))
+}
+
+/// Makes the token for the node of a new cluster's first machine. That happens there, because its address may be private.
+fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinToken, CommandError> {
+    let url = &installation.servers[0];
+    // A new server writes the admin's token a moment before it accepts it.
+    let script = format!(
+        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} join-token create --valid {TOKEN_VALIDITY}; }}
+        for _ in 1 2 3 4 5; do create 2>/dev/null && exit; sleep 1; done; create"
+    );
+    parse(&shell.run(&script).map_err(|error| CommandError::caused_by("no join token can be made", &error))?)
+}
+
+/// Logs in with the first admin's token, and deletes it from the machine.
+fn take_admin_token(shell: &Shell, installation: &Installation) -> Result<(), CommandError> {
+    let file = format!("{SERVER_DATA}/admin-token");
+    let token = shell.run(&format!("[ ! -e {file} ] || cat {file}"))?;
+    if token.is_empty() {
+        return Ok(());
+    }
+    if log_in(installation.servers.clone(), &token).is_err() {
+        let server = SocketAddr::new(installation.address, SERVER_PORT);
+        return output::line(&format!(
+            "{server} cannot be reached from here. Log in through a tunnel, with the token in {file} there:\n  \
+             ssh -N -L {SERVER_PORT}:{server} USER@HOST &\n  icefield login https://127.0.0.1:{SERVER_PORT}"
+        ));
+    }
+    Ok(shell.run(&format!("rm {file}")).map(drop)?)
+}
+
+fn parse(token: &str) -> Result<JoinToken, CommandError> {
+    token.parse().map_err(|error| CommandError::caused_by("the join token cannot be used", &error))
+}

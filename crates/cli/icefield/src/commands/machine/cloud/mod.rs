@@ -1,0 +1,200 @@
+//! `icefield machine plan` and `apply`: the machines and other resources of clouds, by OpenTofu or Terraform.
+//!
+//! A [`survey`] plans every state, and is shown. Then [`steps`] carries it out, and [`clusters`] drains, seeds and awaits the machines
+//! in between. Each step is planned anew, and is refused if it would do more than was shown.
+
+mod clusters;
+mod known_cluster;
+mod steps;
+mod survey;
+mod view;
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use icefield_infra::{Layout, secret_variable};
+use icefield_provision::terraform::{Terraform, TerraformError};
+use icefield_spec::{Millis, Name};
+
+use self::clusters::{Clusters, Standings};
+use self::steps::Steps;
+use self::survey::Survey;
+use super::kubernetes::infrastructure_folder;
+use super::seed::SshKeyArgs;
+use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
+use crate::command_error::CommandError;
+use crate::commands::apply::confirmed;
+use crate::environment::variable;
+use crate::local_secret::local_secret;
+use crate::output;
+use crate::paint::style;
+use crate::source::{Evaluated, Source};
+
+/// The options that both commands have.
+#[derive(Debug, Args)]
+struct CloudArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// The program; by default tofu, or else terraform
+    #[arg(long, env = "ICEFIELD_TERRAFORM", value_name = "PROGRAM")]
+    terraform: Option<PathBuf>,
+    /// Make this machine anew, with the present image; may be given several times
+    #[arg(long, value_name = "NAME|POOL")]
+    replace: Vec<Name>,
+    /// The kubeconfig for draining and awaiting the workers of a Kubernetes cluster that the file does not declare
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+}
+
+/// Shows what would change in the clouds
+///
+/// Asks OpenTofu or Terraform, and changes nothing. Exits with 0 if all is as declared, and with 2 if there are changes.
+#[derive(Debug, Args)]
+pub(super) struct CloudPlanArgs {
+    #[command(flatten)]
+    cloud: CloudArgs,
+    #[command(flatten)]
+    json: JsonArgs,
+}
+
+/// Makes the machines and other resources of clouds that a file declares
+///
+/// Shows the plan, asks, and has OpenTofu or Terraform carry it out. New machines get their seeds, and are awaited until they have
+/// joined. Machines are drained before they are destroyed, and replaced a few at a time. After a failure, the same command goes on.
+#[derive(Debug, Args)]
+pub(super) struct CloudApplyArgs {
+    #[command(flatten)]
+    cloud: CloudArgs,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Destroy machines even if they have data, or cannot be drained
+    #[arg(long)]
+    force: bool,
+    /// The number of machines that are replaced at a time
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    at_once: u16,
+    /// The longest time to wait for a drain, and for machines to join
+    #[arg(long, value_name = "TIME", default_value = "15m")]
+    timeout: Millis,
+    /// Do not wait for new machines to join. Replacements are awaited nevertheless
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    keys: SshKeyArgs,
+}
+
+/// A file, and the program that makes its resources.
+struct Project<'a> {
+    file: &'a Evaluated,
+    layout: Layout<'a>,
+    terraform: Terraform,
+    /// The folder of the cluster's infrastructure on this computer.
+    folder: PathBuf,
+}
+
+impl<'a> Project<'a> {
+    fn open(arguments: &CloudArgs, file: &'a Evaluated) -> Result<Self, CommandError> {
+        let folder = infrastructure_folder(&file.spec.cluster)?;
+        // A file without any may be there to destroy what an earlier one has made.
+        if !file.infrastructure.uses_terraform()
+            && file.infrastructure.backend.is_none()
+            && !folder.join("terraform").exists()
+        {
+            return Err(CommandError::new("the file declares nothing in a cloud").hint(
+                "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
+            ));
+        }
+        let layout = Layout::new(&file.spec, &file.infrastructure);
+        let secrets = layout.secrets().into_iter().map(|name| Ok((secret_variable(&name), local_secret(&name)?)));
+        let mut variables = secrets.collect::<Result<Vec<_>, CommandError>>()?;
+        variables.push(("seeds".into(), folder.join(Self::SEEDS).to_string_lossy().into_owned()));
+        let terraform =
+            Terraform::open(program(arguments.terraform.as_deref())?, &folder.join("terraform"), variables)?;
+        Ok(Self { file, layout, terraform, folder })
+    }
+
+    /// The folder with the user data of the machines that are being made.
+    const SEEDS: &'static str = "seeds";
+}
+
+/// Finds the program. Its path is made absolute, because it runs in other folders.
+fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
+    let names = given.map_or_else(|| vec![Path::new("tofu"), Path::new("terraform")], |given| vec![given]);
+    let path = variable("PATH").unwrap_or_default();
+    let places = |name: &Path| match name.components().count() {
+        1 => std::env::split_paths(&path).map(|folder| folder.join(name)).collect(),
+        _ => vec![name.to_path_buf()],
+    };
+    match (names.into_iter().flat_map(places).find(|place| place.is_file()), given) {
+        (Some(found), _) => Ok(std::path::absolute(found)?),
+        (None, Some(given)) => Err(CommandError::new(format!("there is no program {}", given.display()))),
+        (None, None) => Err(CommandError::new("neither OpenTofu nor Terraform is installed")
+            .hint("install one of them, 1.6 or newer: https://opentofu.org")),
+    }
+}
+
+impl From<TerraformError> for CommandError {
+    fn from(error: TerraformError) -> Self {
+        let converted = Self::new(error.to_string());
+        match error {
+            TerraformError::Busy(_) => converted.hint("try again when it has ended"),
+            TerraformError::Locked { holder, .. } => converted
+                .cause(holder)
+                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's folder frees it"),
+            TerraformError::Failed { reasons, .. } => reasons.into_iter().fold(converted, Self::cause),
+            TerraformError::Io(_) => converted,
+        }
+    }
+}
+
+pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u8, CommandError> {
+    let file = Source::find(&arguments.cloud.source)?.load()?;
+    let project = Project::open(&arguments.cloud, &file)?;
+    let survey = Survey::take(&project, &arguments.cloud.replace)?;
+    survey.states.iter().for_each(|one| project.terraform.forget_plan(&one.state.name));
+    // A plan needs no cluster. With one, it also knows the machines that have not joined.
+    let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref())?;
+    let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>());
+    let standings = standings.unwrap_or_else(|error| {
+        let reason = error.lines().next().unwrap_or_default();
+        output::print_to_stderr(&format!("{} {reason}\n", style("!").yellow()));
+        Standings::new()
+    });
+    if arguments.json.json {
+        output::json(&view::json(&survey, &standings))?;
+    } else {
+        output::print(&view::text(&project, &survey, &standings))?;
+    }
+    Ok(if survey.has_changes() { 2 } else { 0 })
+}
+
+pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result<(), CommandError> {
+    let file = Source::find(&arguments.cloud.source)?.load()?;
+    let keys = arguments.keys.read()?;
+    let project = Project::open(&arguments.cloud, &file)?;
+    let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref())?;
+    let mut survey = Survey::take(&project, &arguments.cloud.replace)?;
+    loop {
+        let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
+        output::print(&view::text(&project, &survey, &standings))?;
+        let steps = Steps {
+            project: &project,
+            clusters: &clusters,
+            survey: &survey,
+            standings: &standings,
+            arguments,
+            keys: &keys,
+        };
+        let outcome = steps.check().and_then(|()| match survey.has_changes() && !arguments.yes {
+            true if !confirmed("Apply?")? => Err(CommandError::new("not applied")),
+            _ => steps.run(),
+        });
+        survey.states.iter().for_each(|one| project.terraform.forget_plan(&one.state.name));
+        outcome?;
+        if survey.deferred.is_empty() {
+            return output::line(&format!("{} the clouds are as declared", style("✓").green()));
+        }
+        survey = survey.take_deferred(&project, &arguments.cloud.replace)?;
+    }
+}

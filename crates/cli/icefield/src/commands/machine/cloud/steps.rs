@@ -1,0 +1,271 @@
+//! The order in which a survey is carried out.
+//!
+//! 1. The machines that go are drained, and leave their cluster.
+//! 2. Terraform does all that needs no further drain. Machines that serve and must be replaced are held as they are meanwhile.
+//! 3. The new machines are awaited, because the next drains may need their room.
+//! 4. The held machines are drained, replaced and awaited, a few at a time.
+//! 5. Terraform makes the harmless changes that were held with them.
+//!
+//! No step is recorded anywhere but in Terraform's state and in the clusters, so another run goes on wherever one has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+
+use icefield_infra::{MachineAddress, Machines, Role};
+use icefield_provision::seed::Seed;
+use icefield_provision::terraform::{Action, Completed, Plan};
+use icefield_spec::Name;
+
+use super::clusters::{Clusters, Standing, Standings};
+use super::known_cluster::KnownCluster;
+use super::survey::{PlannedState, Survey};
+use super::view::names;
+use super::{CloudApplyArgs, Project};
+use crate::command_error::CommandError;
+use crate::output;
+use crate::render::count;
+
+pub(super) struct Steps<'a> {
+    pub(super) project: &'a Project<'a>,
+    pub(super) clusters: &'a Clusters<'a>,
+    pub(super) survey: &'a Survey,
+    pub(super) standings: &'a Standings,
+    pub(super) arguments: &'a CloudApplyArgs,
+    /// The public SSH keys for new machines.
+    pub(super) keys: &'a [String],
+}
+
+/// The step in which a machine changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// It is destroyed in the first apply.
+    Leaves,
+    /// It is made in the first apply, perhaps in the place of one that does not serve.
+    Comes,
+    /// It is replaced later.
+    Waits,
+}
+
+impl<'a> Steps<'a> {
+    fn standing(&self, machine: &MachineAddress) -> Standing {
+        self.standings.get(&machine.node).copied().unwrap_or(Standing::Unknown)
+    }
+
+    fn machines(&self, states: &'a [PlannedState], turn: Turn) -> Vec<&'a MachineAddress> {
+        let turn_of = |machine: &MachineAddress, action| match action {
+            Action::Keep | Action::Update => None,
+            Action::Destroy => Some(Turn::Leaves),
+            Action::Replace if matches!(self.standing(machine), Standing::Serving | Standing::Unknown) => {
+                Some(Turn::Waits)
+            }
+            Action::Create | Action::Replace => Some(Turn::Comes),
+        };
+        let all = states.iter().flat_map(|one| one.plan.machines());
+        all.filter(|(machine, change)| turn_of(machine, change.action) == Some(turn))
+            .map(|(machine, _)| machine)
+            .collect()
+    }
+
+    /// Refuses what would lose data or machines, before anything is changed.
+    pub(super) fn check(&self) -> Result<(), CommandError> {
+        let coming = self.machines(&self.survey.states, Turn::Comes);
+        let doubled: Vec<_> = coming.iter().filter(|machine| self.standing(machine) == Standing::Serving).collect();
+        if !doubled.is_empty() {
+            let which = names(doubled.iter().map(|machine| &machine.node));
+            return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
+                .hint(format!(
+                    "if they were made elsewhere, copy {} from there, or declare terraform_backend()",
+                    self.project.folder.display()
+                ))
+                .hint("if they are to be replaced, drain and remove them first"));
+        }
+        self.clusters.check_seeds(&coming)?;
+        if self.arguments.force {
+            return Ok(());
+        }
+        let is_gone = |machine: &MachineAddress, action: Action| {
+            action.destroys() || action == Action::Create && self.standing(machine) == Standing::Lost
+        };
+        let going = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
+        let going: Vec<&MachineAddress> = going.map(|(machine, _)| machine).collect();
+        let unknown = going.iter().filter(|machine| self.standing(machine) == Standing::Unknown);
+        let unknown: Vec<&Name> =
+            unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
+        if !unknown.is_empty() {
+            return Err(CommandError::new(format!("Kubernetes cannot be asked to drain {}; nothing was changed", names(unknown)))
+                .hint("that needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force goes on without"));
+        }
+        self.check_cluster(&going)?;
+        self.clusters.check_data(&going)
+    }
+
+    /// Refuses to destroy machines that are in no cluster, unless it is certain that the right cluster was asked.
+    fn check_cluster(&self, going: &[&MachineAddress]) -> Result<(), CommandError> {
+        let is_member =
+            |machine: &&MachineAddress| matches!(self.standing(machine), Standing::Serving | Standing::Lost);
+        let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
+        let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
+        certain.extend(KnownCluster::is_in(&self.project.folder).then_some(Role::Node));
+        if certain.contains(&Role::ControlPlane) {
+            certain.insert(Role::Worker);
+        }
+        let is_doubtful =
+            |machine: &&&MachineAddress| machine.role != Role::ControlPlane && !certain.contains(&machine.role);
+        match names(going.iter().filter(is_doubtful).map(|machine| &machine.node)) {
+            none if none.is_empty() => Ok(()),
+            which => Err(CommandError::new(format!(
+                "{which} may serve in another cluster: this one has none of the machines"
+            ))
+            .hint("check the login or the kubeconfig; --force destroys them without a drain")),
+        }
+    }
+
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let states = &self.survey.states[..];
+        self.retire(&[self.machines(states, Turn::Leaves), self.machines(states, Turn::Comes)].concat())?;
+        let mut made = Vec::new();
+        let outcome = states.iter().try_for_each(|one| {
+            let alone = std::slice::from_ref(one);
+            let treatment =
+                if self.machines(alone, Turn::Waits).is_empty() { Machines::Declared } else { Machines::Held };
+            self.apply(one, treatment, &self.machines(alone, Turn::Comes), &mut made)
+        });
+        if let Err(error) = outcome {
+            let wanted = self.machines(states, Turn::Comes);
+            let missing: Vec<&Name> =
+                wanted.iter().filter(|machine| !made.contains(**machine)).map(|machine| &machine.node).collect();
+            let told = format!(
+                "{} of {} made; missing: {}",
+                made.len(),
+                count(wanted.len() as u64, "machine"),
+                names(missing.clone())
+            );
+            let error = if missing.is_empty() { error } else { error.cause(told) };
+            return Err(error.hint("all that was made is in the state; the same command goes on from there"));
+        }
+        if states.iter().any(|one| one.state.is_main()) && !self.project.file.infrastructure.outputs.is_empty() {
+            self.clusters.store_outputs(&self.project.terraform.output("secrets")?)?;
+        }
+        // While one machine is missing, no further one is given up.
+        if !self.arguments.no_wait || !self.machines(states, Turn::Waits).is_empty() {
+            let staying =
+                self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
+            let late = staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == Standing::Absent);
+            self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.arguments.timeout)?;
+        }
+        states.iter().try_for_each(|one| self.replace_in_turn(one))
+    }
+
+    fn replace_in_turn(&self, one: &'a PlannedState) -> Result<(), CommandError> {
+        let waiting = self.machines(std::slice::from_ref(one), Turn::Waits);
+        for batch in waiting.chunks(self.arguments.at_once.into()) {
+            self.retire(batch)?;
+            let replaced = self.apply(one, Machines::Held, batch, &mut Vec::new());
+            let joined = replaced.and_then(|()| self.clusters.await_joins(batch, self.arguments.timeout));
+            joined.map_err(|error| error.hint("no further machine was touched"))?;
+        }
+        if waiting.is_empty() { Ok(()) } else { self.apply(one, Machines::Declared, &[], &mut Vec::new()) }
+    }
+
+    /// Takes those of the machines out of their clusters that are in one.
+    fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
+        let members = machines.iter().map(|machine| (*machine, self.standing(machine)));
+        let members: Vec<_> =
+            members.filter(|(_, standing)| matches!(standing, Standing::Serving | Standing::Lost)).collect();
+        self.clusters.retire(&members, self.arguments.timeout, self.arguments.force)
+    }
+
+    /// Plans a state with the seeds of the `new` machines, and applies it. Adds the machines that were made to `made`.
+    fn apply(
+        &self,
+        one: &PlannedState,
+        treatment: Machines,
+        new: &[&MachineAddress],
+        made: &mut Vec<MachineAddress>,
+    ) -> Result<(), CommandError> {
+        let (Project { layout, terraform, folder, .. }, name) = (self.project, &one.state.name);
+        if one.plan.is_empty() {
+            return Ok(());
+        }
+        // The parts that are left of an earlier machine are made anew too: one of them may hold its seed.
+        let created: BTreeSet<&String> = one
+            .plan
+            .changes
+            .iter()
+            .filter(|change| change.action == Action::Create)
+            .map(|change| &change.address)
+            .collect();
+        let parts = new.iter().flat_map(|machine| layout.addresses(&machine.pool, &machine.node));
+        let replace: Vec<String> = parts.filter(|address| !created.contains(address)).collect();
+        let seeds = folder.join(Project::SEEDS);
+        let _ = fs::remove_dir_all(&seeds);
+        let outcome = self.write_seeds(new).and_then(|()| {
+            terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
+            self.verify(&one.plan, &terraform.plan(name, &replace)?, new)?;
+            Ok(terraform.apply(name, &mut |completed| tell(completed, made))?)
+        });
+        let _ = fs::remove_dir_all(&seeds);
+        outcome
+    }
+
+    /// Refuses a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
+    fn verify(&self, shown: &Plan, plan: &Plan, new: &[&MachineAddress]) -> Result<(), CommandError> {
+        let shown: BTreeMap<&String, Action> =
+            shown.changes.iter().map(|change| (&change.address, change.action)).collect();
+        let new: BTreeSet<&Name> = new.iter().map(|machine| &machine.node).collect();
+        for change in plan.changes.iter().filter(|change| change.action != Action::Keep) {
+            let before = shown.get(&change.address).copied().unwrap_or(Action::Keep);
+            let is_allowed = match (&change.machine, change.action) {
+                (Some(machine), _) if new.contains(&machine.node) => true,
+                (Some(machine), Action::Create | Action::Replace) if machine.is_machine => false,
+                (Some(machine), Action::Destroy) if machine.is_machine => before == Action::Destroy,
+                // A machine that is replaced for its size looked like an update to the resources that refer to it.
+                (None, _) if new.iter().any(|node| change.address.ends_with(&format!("[\"{node}\"]"))) => true,
+                (_, Action::Update) if !new.is_empty() => true,
+                (_, action) => before != Action::Keep && (before.destroys() || !action.destroys()),
+            };
+            if !is_allowed {
+                return Err(CommandError::new(format!("the plan has changed since it was shown: {}", change.address))
+                    .hint("this step was not applied; run the command again to see the new plan"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the user data for Terraform, and notes the host keys.
+    fn write_seeds(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
+        let (folder, mut hosts) = (&self.project.folder, BTreeMap::new());
+        for seed in self.clusters.seeds(machines, self.arguments.timeout)? {
+            let seed = Seed { authorized_keys: self.keys.to_vec(), ..seed };
+            let (Some(node), Some(key)) = (&seed.node, &seed.host_key) else { continue };
+            let own = folder.join(Project::SEEDS).join(node.as_str());
+            DirBuilder::new().recursive(true).mode(0o700).create(&own)?;
+            fs::write(own.join("user-data"), seed.cloud_user_data())?;
+            hosts.insert(node.to_string(), format!("{node} {}\n", key.public));
+        }
+        let path = folder.join("known_hosts");
+        for line in fs::read_to_string(&path).unwrap_or_default().split_inclusive('\n') {
+            hosts.entry(line.split(' ').next().unwrap_or_default().to_owned()).or_insert_with(|| line.to_owned());
+        }
+        Ok(icefield_fs::write_public(&path, hosts.into_values().collect::<String>().as_bytes())?)
+    }
+}
+
+/// Prints a step of Terraform. A closed output must not end the command while Terraform works.
+fn tell(completed: Completed, made: &mut Vec<MachineAddress>) {
+    let word = match completed.action {
+        Action::Keep => return,
+        Action::Create | Action::Replace => "made",
+        Action::Update => "changed",
+        Action::Destroy => "destroyed",
+    };
+    match completed.machine.filter(|machine| machine.is_machine) {
+        Some(machine) => {
+            drop(output::line(&format!("… {} is {word}", machine.node)));
+            made.extend((completed.action == Action::Create).then_some(machine));
+        }
+        None if completed.address.contains('[') => {}
+        None => drop(output::line(&format!("… {} is {word}", completed.address))),
+    }
+}

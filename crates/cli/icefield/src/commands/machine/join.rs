@@ -1,0 +1,152 @@
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use clap::Args;
+use icefield_client::JoinError;
+use icefield_provision::boot::{Belonging, Boot, BootError, Booted, ClockCheck};
+use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
+use rustix::fs::OFlags;
+
+use crate::command_error::CommandError;
+use crate::connect;
+use crate::daemon::log_to_stderr;
+use crate::paint::one_line;
+
+/// The start of the lines on the machine's console.
+pub(super) const CONSOLE_PREFIX: &str = "icefield: ";
+
+/// The first pause between two attempts, and the longest one.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The pause after the cluster has refused the machine. Each refusal is an entry of its audit log.
+const AFTER_REFUSAL: Duration = Duration::from_secs(30);
+
+/// Makes this machine a node by its seed, and runs its agent; images do this at boot
+///
+/// It looks for the seed in the credential icefield.seed of systemd, at the URL on the kernel's command line or in the DMI serial
+/// number, and in /etc/icefield/seed.json. It sets the host name, the address, the SSH keys and a clock that is far off. It waits
+/// as long as something is missing, and says what that is in its log and on the console. With the seed of a Kubernetes machine, it
+/// runs kubeadm instead of an agent, and then exits with 6.
+#[derive(Debug, Args)]
+pub(super) struct JoinArgs {
+    /// The file with the seed
+    #[arg(long, value_name = "FILE")]
+    seed: Option<PathBuf>,
+    /// The folder for the agent's state
+    #[arg(long, value_name = "DIR", default_value = AGENT_DATA)]
+    data: PathBuf,
+    /// The address of replicas, if not the seed's or the one that leads to the servers
+    #[arg(long)]
+    address: Option<IpAddr>,
+    /// The port of the agent's API; its cache has the next one. With 0, both are any free ones
+    #[arg(long, default_value_t = AGENT_PORT, value_parser = clap::value_parser!(u16).range(..65_535))]
+    port: u16,
+    /// Leave the machine's host name, network, resolver, firewall, SSH keys and clock alone
+    #[arg(long)]
+    no_setup: bool,
+    /// The folder with the machine's DMI data
+    #[arg(long, hide = true, value_name = "DIR", default_value = "/sys/class/dmi/id")]
+    dmi: PathBuf,
+    /// Further options for `icefield agent`
+    #[arg(last = true, value_name = "OPTION")]
+    agent: Vec<OsString>,
+}
+
+pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
+    log_to_stderr();
+    let JoinArgs { seed, data, address, port, no_setup, dmi, agent } = arguments;
+    icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+    let boot = Boot { seed, data, address, sets_up: !no_setup, dmi };
+    let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
+        Belonging::Icefield(booted) => booted,
+        Belonging::Kubernetes(node) => {
+            announce(&boot, &format!("this machine is {node} of Kubernetes"));
+            return Ok(Belonging::NO_AGENT);
+        }
+    };
+    if is_new {
+        icefield_agent::accept_any_generation(&boot.data)
+            .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+    }
+    announce(&boot, &format!("this machine {} {node}, at {address}", if is_new { "has joined as" } else { "is" }));
+    if let Some(check) = clock {
+        announce(&boot, "the clock is wrong, and is set as soon as a server answers");
+        let mut command = Command::new("systemd-run");
+        command
+            .args(["--quiet", "--collect", "--unit=icefield-clock"])
+            .arg(crate::own_binary())
+            .args(["machine", "set-clock"]);
+        // It fails if it runs already, since an earlier start of the agent.
+        let _ = command.arg(serde_json::to_string(&check).expect("it has only texts and numbers")).status();
+    }
+    let mut command = Command::new(crate::own_binary());
+    command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
+    if boot.sets_up {
+        command.arg("--manage-host");
+    }
+    if port != 0 {
+        let [api, cache] = [port, port + 1].map(|port| SocketAddr::new(address, port).to_string());
+        command.args(["--listen", &api]);
+        if !agent.iter().any(|option| option == "--no-peers") {
+            command.args(["--cache-listen", &cache]);
+        }
+    }
+    // The agent takes this process's place, so that systemd supervises it, and nothing of this command stays in its memory.
+    let error = command.arg("--data").arg(&boot.data).args(agent).env_remove("ICEFIELD_JOIN_TOKEN").exec();
+    Err(CommandError::caused_by("the agent cannot start", &error))
+}
+
+async fn until_booted(boot: &Boot) -> Belonging {
+    let (mut pause, mut said) = (PAUSES.0, String::new());
+    loop {
+        let error = match boot.attempt().await {
+            Ok(booted) => return booted,
+            Err(error) => error,
+        };
+        let reason = reason(&error);
+        if reason != said {
+            announce(boot, &reason);
+            said = reason;
+        }
+        tokio::time::sleep(if error.is_refusal() { AFTER_REFUSAL } else { pause }).await;
+        pause = (pause * 2).min(PAUSES.1);
+    }
+}
+
+fn reason(error: &BootError) -> String {
+    match error {
+        BootError::Join(JoinError::Refused { source, .. }) => match icefield_pki::explain(&**source) {
+            Some(explanation) => format!("cannot join: {explanation}"),
+            None => format!("cannot join: {source}"),
+        },
+        other => other.to_string(),
+    }
+}
+
+/// Writes a line to the log and to the console, which may be all that a person can see of a machine that does not join.
+fn announce(boot: &Boot, line: &str) {
+    let line = one_line(line.to_owned());
+    tracing::info!("{line}");
+    if boot.sets_up {
+        let flags = (OFlags::NOCTTY | OFlags::NONBLOCK).bits().cast_signed();
+        let console = std::fs::File::options().write(true).custom_flags(flags).open("/dev/console");
+        let _ = console.and_then(|mut console| console.write_all(format!("\r\n{CONSOLE_PREFIX}{line}\r\n").as_bytes()));
+    }
+}
+
+pub(super) fn set_clock(check: &str) -> Result<(), CommandError> {
+    log_to_stderr();
+    let check: ClockCheck =
+        serde_json::from_str(check).map_err(|error| CommandError::caused_by("no servers are named", &error))?;
+    connect::runtime()?.block_on(async {
+        while check.correct().await.is_err() {
+            tokio::time::sleep(PAUSES.1).await;
+        }
+    });
+    Ok(())
+}

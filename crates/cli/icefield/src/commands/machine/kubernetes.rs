@@ -1,0 +1,69 @@
+//! The seeds of Kubernetes machines, and the state on this computer that goes with a file's infrastructure.
+
+use std::path::{Path, PathBuf};
+
+use icefield_infra::{KubernetesPool, KubernetesRole};
+use icefield_provision::kubernetes::{BootstrapToken, Kubectl, KubernetesAuthority};
+use icefield_provision::seed::{ControlPlaneSeed, KubernetesSeed, Seed};
+use icefield_spec::Name;
+
+use crate::command_error::CommandError;
+use crate::home::home;
+use crate::local_secret::local_secret;
+use crate::output;
+
+/// Returns the folder with Terraform's states and the authority of Kubernetes. It is not beside the file, where a commit, a package or
+/// `git clean` would take it.
+pub(super) fn infrastructure_folder(cluster: &Name) -> Result<PathBuf, CommandError> {
+    Ok(std::path::absolute(home()?.join("infrastructure").join(cluster.as_str()))?)
+}
+
+/// The part that the seeds of one Kubernetes pool have in common.
+pub(super) struct KubernetesSeeder {
+    endpoint: String,
+    token: String,
+    common: KubernetesSeed,
+}
+
+impl KubernetesSeeder {
+    /// Gets the token and the authority. The first seed of a control plane makes both, in `folder`.
+    pub(super) fn new(folder: &Path, name: &Name, pool: &KubernetesPool) -> Result<Self, CommandError> {
+        let folder = folder.join("kubernetes");
+        let (token, ca_hash, control_plane) = match &pool.role {
+            KubernetesRole::Worker { credentials: Some(given), .. } => {
+                let token = local_secret(&given.token)?;
+                if !BootstrapToken::is_valid(&token) {
+                    return Err(CommandError::new(format!("the secret {} is not a bootstrap token", given.token))
+                        .hint("`kubeadm token create` prints one, like abcdef.0123456789abcdef"));
+                }
+                (token, given.ca_hash.clone(), None)
+            }
+            KubernetesRole::Worker { endpoint, credentials: None } => {
+                let authority = KubernetesAuthority::read(&folder)?.ok_or_else(|| {
+                    CommandError::new(format!("{} has no authority of the control plane", folder.display()))
+                        .hint("the control plane's seed comes first; if another computer has made it, copy that folder")
+                })?;
+                let kubectl = Kubectl { kubeconfig: authority.write_kubeconfig(endpoint)? };
+                (authority.token(Some(&kubectl))?.text, authority.hash()?, None)
+            }
+            KubernetesRole::ControlPlane(plane) => {
+                let authority =
+                    KubernetesAuthority::read(&folder)?.map_or_else(|| KubernetesAuthority::create(&folder), Ok)?;
+                let kubeconfig = authority.write_kubeconfig(&plane.endpoint)?;
+                output::line(&format!("for kubectl: export KUBECONFIG={}", kubeconfig.display()))?;
+                let (token, hash) = (authority.token(None)?.text, authority.hash()?);
+                let KubernetesAuthority { certificate, key, .. } = authority;
+                let (pods, services) = (plane.pods.clone(), plane.services.clone());
+                (token, hash, Some(ControlPlaneSeed { pods, services, certificate, key }))
+            }
+        };
+        let mut labels = pool.labels.clone();
+        labels.insert("pool".into(), name.to_string());
+        let common = KubernetesSeed { ca_hash, labels, taints: pool.taints.clone(), control_plane };
+        Ok(Self { endpoint: pool.endpoint().to_string(), token, common })
+    }
+
+    pub(super) fn seed(&self, node: Name) -> Result<Seed, CommandError> {
+        Ok(Seed::for_kubernetes(node, &self.endpoint, self.token.clone(), self.common.clone())?)
+    }
+}

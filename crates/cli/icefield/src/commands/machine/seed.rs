@@ -1,0 +1,294 @@
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use icefield_api::{NodeStatus, PoolLimit};
+use icefield_client::Client;
+use icefield_infra::Role;
+use icefield_provision::seed::{Interface, Network, Seed, SeedFolder, authorized_keys};
+use icefield_spec::{MachineFacts, Millis, Name};
+use ipnet::IpNet;
+
+use super::kubernetes::{KubernetesSeeder, infrastructure_folder};
+use crate::args::{ClusterArgs, SourceArgs};
+use crate::command_error::CommandError;
+use crate::commands::join_token::{self, TokenHolder};
+use crate::paint::style;
+use crate::pool_image::find_pool;
+use crate::render::count;
+use crate::source::{Evaluated, Source};
+use crate::{connect, output};
+
+/// Writes the seeds of new machines: name, address, host key and join token
+///
+/// Each seed is a folder in DIR with all forms in which a machine can get it: user-data for a cloud, cidata.img as a volume,
+/// seed.json as the credential icefield.seed of systemd, and with --url boot-word for the kernel's command line or the DMI
+/// serial number. DIR/known_hosts has the host keys. Seeds are secrets until their machines have joined.
+#[derive(Debug, Args)]
+pub(super) struct SeedArgs {
+    /// A pool of the cluster; or one node, whose present machine is then replaced
+    #[arg(value_name = "POOL|NODE")]
+    name: Name,
+    /// The declaration, for a pool of Kubernetes machines: no cluster of Icefield knows those
+    #[arg(long, conflicts_with_all = ["shared", "valid"])]
+    file: Option<PathBuf>,
+    /// Set the value that var("NAME") has in --file; may be given several times
+    #[arg(short = 'D', long, value_name = "NAME=VALUE", requires = "file")]
+    define: Vec<String>,
+    /// The number of machines; by default one for each free name of the pool that has no seed in DIR
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    count: Option<u32>,
+    /// Write one seed for all these machines, without a name and a host key: each gets the pool's next free name
+    #[arg(long, conflicts_with = "address")]
+    shared: bool,
+    /// The folder for the seeds
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// The time within which the machines must join: seven days at most
+    #[arg(long, value_name = "TIME", default_value = "24h")]
+    valid: Millis,
+    /// The URL at which machines reach `icefield machine serve`
+    #[arg(long, value_parser = plain_url)]
+    url: Option<String>,
+    /// The machines' zone, if their cloud names none
+    #[arg(long, value_parser = zone)]
+    zone: Option<String>,
+    #[command(flatten)]
+    keys: SshKeyArgs,
+    /// A static address instead of DHCP: that of the node, or of POOL-1, from which the others count up
+    #[arg(long, value_name = "ADDRESS/PREFIX", value_parser = with_prefix, help_heading = "Network")]
+    address: Option<IpNet>,
+    /// The interface for that address
+    #[arg(long, value_name = "NAME", default_value = "eth0", requires = "address", help_heading = "Network")]
+    interface: Interface,
+    /// The default router
+    #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
+    gateway: Option<IpAddr>,
+    /// A DNS resolver; may be given several times
+    #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
+    dns: Vec<IpAddr>,
+}
+
+/// The option for logins to new machines.
+#[derive(Debug, Args)]
+pub(super) struct SshKeyArgs {
+    /// Let the public SSH keys in this file log in as root; may be given several times
+    #[arg(long, value_name = "FILE")]
+    ssh_key: Vec<PathBuf>,
+}
+
+impl SshKeyArgs {
+    pub(super) fn read(&self) -> Result<Vec<String>, CommandError> {
+        let mut keys = Vec::new();
+        for path in &self.ssh_key {
+            let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= Seed::LARGEST as u64);
+            let text = is_small.then(|| std::fs::read_to_string(path).ok()).flatten();
+            keys.extend(text.and_then(|text| authorized_keys(&text)).ok_or_else(|| {
+                CommandError::new(format!("{} is not a file with public SSH keys", path.display()))
+                    .hint("name one like ~/.ssh/id_ed25519.pub")
+            })?);
+        }
+        Ok(keys)
+    }
+}
+
+/// A seed that is to be written.
+struct WantedSeed {
+    node: Option<Name>,
+    network: Option<Network>,
+}
+
+pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), CommandError> {
+    let keys = arguments.keys.read()?;
+    if let Some(file) = &arguments.file {
+        return arguments.write_for_kubernetes(file, &keys);
+    }
+    let client = connect::require(cluster).map_err(|error| error.hint("a pool of Kubernetes machines needs --file"))?;
+    let folder = SeedFolder::new(&arguments.out);
+    let _lock = folder.lock()?;
+    let runtime = connect::runtime()?;
+    let servers = runtime.block_on(server_urls(&client))?;
+    let (holder, wanted) = runtime.block_on(arguments.choose(&client, &folder))?;
+    let effect = match &holder {
+        TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
+        TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
+    };
+    let token = runtime.block_on(join_token::create(&client, holder, arguments.valid))?;
+    let name_of = |seed: &WantedSeed| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
+    let ends = Some(connect::now() + arguments.valid);
+    for one in &wanted {
+        let seed = Seed {
+            ends,
+            network: one.network.clone(),
+            zone: arguments.zone.clone(),
+            authorized_keys: keys.clone(),
+            ..Seed::new(one.node.clone(), servers.clone(), &token)?
+        };
+        folder.write(&name_of(one), &seed, arguments.url.as_deref())?;
+    }
+    let which = match &wanted[..] {
+        [first, .., last] => format!("{} to {}", name_of(first), name_of(last)),
+        _ => wanted.iter().map(name_of).collect(),
+    };
+    let (done, seeds, out) = (style("✓").green(), count(wanted.len() as u64, "seed"), arguments.out.display());
+    output::line(&format!(
+        "{done} {seeds} in {out}: {which}; the join token {} {effect}, and ends in {}",
+        token.id(),
+        arguments.valid
+    ))
+}
+
+impl SeedArgs {
+    /// Writes a seed for each name of a Kubernetes pool that has none in the folder.
+    fn write_for_kubernetes(&self, file: &Path, keys: &[String]) -> Result<(), CommandError> {
+        let source = SourceArgs { file: file.into(), define: self.define.clone() };
+        let Evaluated { spec, infrastructure, .. } = Source::find(&source)?.load()?;
+        let name = &self.name;
+        let pool = infrastructure.kubernetes.get(name).ok_or_else(|| {
+            CommandError::new(format!("{} has no pool {name} of Kubernetes machines", file.display()))
+                .hint("for nodes of Icefield, leave out --file")
+        })?;
+        let folder = SeedFolder::new(&self.out);
+        let _lock = folder.lock()?;
+        let names = (1..=pool.count).filter_map(|number| Some((number, Name::new(&format!("{name}-{number}")).ok()?)));
+        let free = names.filter(|(_, node)| !folder.has(node.as_str())).take(self.count.unwrap_or(u32::MAX) as usize);
+        let wanted = free.map(|(number, node)| Ok((self.network(&node, number - 1)?, node)));
+        let wanted: Vec<(Option<Network>, Name)> = wanted.collect::<Result<_, CommandError>>()?;
+        if wanted.len() < self.count.unwrap_or(1) as usize {
+            let (seeded, all, out) = (pool.count as usize - wanted.len(), pool.count, self.out.display());
+            return Err(CommandError::new(format!(
+                "{out} has seeds for {seeded} of the {all} machines of pool {name} already"
+            ))
+            .hint("for another seed, delete the folder of that machine"));
+        }
+        let endpoint = pool
+            .endpoint()
+            .to_string()
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|_| infrastructure.role(name) == Role::ControlPlane);
+        if let Some((endpoint, own)) = endpoint.zip(self.address).filter(|(endpoint, own)| endpoint.ip() != own.addr())
+        {
+            let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());
+            output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
+        }
+        let seeder = KubernetesSeeder::new(&infrastructure_folder(&spec.cluster)?, name, pool)?;
+        let (done, seeds) = (style("✓").green(), count(wanted.len() as u64, "seed"));
+        for (network, node) in wanted {
+            let seed =
+                Seed { network, zone: self.zone.clone(), authorized_keys: keys.to_vec(), ..seeder.seed(node.clone())? };
+            folder.write(node.as_str(), &seed, self.url.as_deref())?;
+        }
+        output::line(&format!("{done} {seeds} in {}, for Kubernetes at {}", self.out.display(), pool.endpoint()))
+    }
+
+    /// Returns the machines that the token is for, and the seeds.
+    async fn choose(
+        &self,
+        client: &Client,
+        folder: &SeedFolder,
+    ) -> Result<(TokenHolder, Vec<WantedSeed>), CommandError> {
+        let name = &self.name;
+        let spec = client.spec().await?;
+        let spec = spec.ok_or_else(|| {
+            CommandError::new("the cluster declares no machines yet")
+                .hint("`icefield apply FILE` comes first; a pool of Kubernetes machines needs --file instead")
+        })?;
+        let is_node = !spec.pools.contains_key(name) && spec.fleet_node(name.as_str()).is_some();
+        if (is_node || self.shared) && folder.has(name.as_str()) {
+            return Err(CommandError::new(format!("{} has a seed {name} already", self.out.display()))
+                .hint("delete it, or name another --out"));
+        }
+        if is_node {
+            if self.shared || self.count.is_some_and(|count| count > 1) {
+                return Err(CommandError::new(format!("{name} is one node, and --count and --shared are for pools")));
+            }
+            let seed = WantedSeed { node: Some(name.clone()), network: self.network(name, 0)? };
+            return Ok((TokenHolder::Node(Some(name.clone())), vec![seed]));
+        }
+        find_pool(&spec, name)?;
+        let holder = |limit| TokenHolder::Pool(PoolLimit { name: name.clone(), limit });
+        let nodes = client.status(None, connect::NO_WAIT).await?.nodes;
+        if self.shared {
+            // With --count, the token may outlast machines that are replaced.
+            let limit = self
+                .count
+                .map_or_else(|| free_names(&nodes, name, None, |_| false).map(|free| free.len() as u32), Ok)?;
+            return Ok((holder(limit), vec![WantedSeed { node: None, network: None }]));
+        }
+        let names = free_names(&nodes, name, self.count, |node| folder.has(node.as_str()))?;
+        let wanted = names
+            .into_iter()
+            .map(|(number, node)| Ok(WantedSeed { network: self.network(&node, number - 1)?, node: Some(node) }));
+        let wanted: Vec<WantedSeed> = wanted.collect::<Result<_, CommandError>>()?;
+        Ok((holder(wanted.len() as u32), wanted))
+    }
+
+    fn network(&self, node: &Name, steps: u32) -> Result<Option<Network>, CommandError> {
+        let Some(address) = self.address else { return Ok(None) };
+        if self.gateway.is_some_and(|gateway| gateway.is_ipv4() != address.addr().is_ipv4()) {
+            return Err(CommandError::new("--address and --gateway must both be of IPv4, or both of IPv6"));
+        }
+        let first =
+            Network { interface: self.interface.clone(), address, gateway: self.gateway, dns: self.dns.clone() };
+        first.shifted(steps).map(Some).ok_or_else(|| {
+            CommandError::new(format!(
+                "counting from {address}, {node} would get an address that no machine there can have"
+            ))
+            .hint("begin at another address, or use a larger network")
+        })
+    }
+}
+
+/// Returns the URLs of a cluster's servers for machines.
+pub(crate) async fn server_urls(client: &Client) -> Result<Vec<String>, CommandError> {
+    let urls: Vec<String> = client.members().await?.servers.into_iter().map(|server| server.api).collect();
+    if urls.iter().any(|url| !url.starts_with("https://")) {
+        return Err(CommandError::new("no other machine can join a dev cluster")
+            .hint("`icefield dev --stop` ends it; --server names another cluster"));
+    }
+    Ok(urls)
+}
+
+/// Returns the lowest `wanted` names of a pool that are neither enrolled nor `is_taken`, or all of them, each with its number.
+pub(super) fn free_names(
+    nodes: &[NodeStatus],
+    pool: &Name,
+    wanted: Option<u32>,
+    is_taken: impl Fn(&Name) -> bool,
+) -> Result<Vec<(u32, Name)>, CommandError> {
+    let free = nodes.iter().filter(|node| {
+        node.labels.get("pool").is_some_and(|of| of == pool.as_str()) && !node.enrolled && !is_taken(&node.name)
+    });
+    let mut free: Vec<(u32, Name)> = free
+        .filter_map(|node| Some((node.name.as_str().rsplit_once('-')?.1.parse().ok()?, node.name.clone())))
+        .collect();
+    free.sort();
+    let wanted = wanted.map_or(free.len().max(1), |wanted| wanted as usize);
+    if free.len() < wanted {
+        let free = count(free.len() as u64, "name");
+        return Err(CommandError::new(format!(
+            "pool {pool} has {free} without a machine or a seed, and that is not enough for {wanted}"
+        ))
+        .hint("raise its count and apply the file, free a name with `icefield node remove NAME`, or delete seeds that were never used"));
+    }
+    free.truncate(wanted);
+    Ok(free)
+}
+
+fn with_prefix(text: &str) -> Result<IpNet, &'static str> {
+    text.parse().map_err(|_| "write it with the length of its network's prefix, like 10.0.0.11/24")
+}
+
+fn plain_url(text: &str) -> Result<String, &'static str> {
+    let is_word = text.bytes().all(|letter| letter.is_ascii_alphanumeric() || b":/.-_[]".contains(&letter));
+    (text.len() > 7 && text.starts_with("http://") && is_word)
+        .then(|| text.to_owned())
+        .ok_or("write it like http://10.0.0.1:7780")
+}
+
+fn zone(text: &str) -> Result<String, &'static str> {
+    MachineFacts::is_zone(text)
+        .then(|| text.to_owned())
+        .ok_or("a zone is 1 to 63 of letters, digits, '.', '_', '/' and '-'")
+}

@@ -1,0 +1,75 @@
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use icefield_raft::{Disk, FolderDisk, Member};
+use icefield_server::RestoreSecrets;
+use icefield_secrets::RecoveryKey;
+
+use crate::command_error::CommandError;
+use crate::output;
+
+/// Makes a new cluster from a backup
+///
+/// Creates the data folder of its first server. Then start the server with the same --name, --listen and --data, and join
+/// others to it. Changes that were made after the backup are not in it. No server of the old cluster may run any more, or
+/// agents would get instructions from both.
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// The backup
+    file: PathBuf,
+    /// The server's name
+    #[arg(long)]
+    name: String,
+    /// The address and port that the server will listen on
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    listen: SocketAddr,
+    /// The server's data folder; must be empty
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The key that decrypts the backup's secrets and its certificate authority: the file of `icefield backup --key-out`. Not
+    /// needed if the data folder has the `secrets.key` of the old cluster
+    #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
+    key: Option<PathBuf>,
+    /// Leave out the secrets and the certificate authority: secrets must be set again, and every machine must join again
+    #[arg(long)]
+    without_secrets: bool,
+}
+
+pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
+    let RestoreArgs { file, name, listen, data, key, without_secrets } = arguments;
+    let failed = |error: &dyn std::error::Error| {
+        CommandError::caused_by(format!("cannot restore {} into {}", file.display(), data.display()), error)
+    };
+    let content = std::fs::read(file).map_err(|error| failed(&error))?;
+    let key = match key {
+        Some(path) => {
+            let unread = |error| CommandError::caused_by(format!("cannot read the key in {}", path.display()), &error);
+            let text = std::fs::read_to_string(path).map_err(unread)?;
+            Some(RecoveryKey::parse(&text).map_err(|error| failed(&error))?)
+        }
+        None => None,
+    };
+    let secrets = match &key {
+        Some(key) => RestoreSecrets::Open(key),
+        None if *without_secrets => RestoreSecrets::Drop,
+        None => RestoreSecrets::Required,
+    };
+    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(data.clone()).map_err(|error| failed(&error))?);
+    let me = Member::new(name, format!("https://{listen}"));
+    let restored = icefield_server::restore(&disk, me, icefield_raft::new_group(), &content, secrets);
+    let restored = restored.map_err(|error| failed(&error))?;
+    output::line(&format!("{} holds the state as of version {}", data.display(), restored.version))?;
+    output::line(&format!(
+        "start its server with --name {name} --listen {listen}; an installed one must own the files"
+    ))?;
+    if restored.left_authority {
+        output::line(&format!(
+            "it will have another certificate authority: log in with {} once it runs, let each machine join again \
+             (`icefield install --rejoin`), and give people new tokens (`icefield token rotate NAME`)",
+            data.join("admin-token").display()
+        ))?;
+    }
+    Ok(0)
+}

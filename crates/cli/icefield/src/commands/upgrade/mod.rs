@@ -1,0 +1,151 @@
+//! The replacement of the program on all machines of a cluster.
+
+mod fleet;
+mod trial;
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use clap::Args;
+use icefield_provision::install::{PROGRAM, Program};
+use icefield_spec::{Millis, Name};
+
+use self::fleet::{Candidate, Fleet};
+use self::trial::Trial;
+use super::apply::confirmed;
+use super::install::SshArgs;
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::paint::style;
+use crate::render::count;
+use crate::{connect, output};
+
+/// The exit code after a failed upgrade, as after a failed rollout.
+const FAILED: u8 = 3;
+
+/// Brings all servers and agents to another version, by SSH
+///
+/// The servers are first, one at a time and the leader last; then the other nodes, a few at a time. Replicas keep running. If a
+/// machine does not come up, it goes back, and so do those that were upgraded before it; the exit code is then 3. Servers stay
+/// once all of them have run the new version, because an older one cannot read their data from then on. A machine that this
+/// command loses contact with goes back by itself.
+///
+/// It is for machines with /usr/local/bin/icefield: those of `icefield install`, and those of images of a root file system.
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    /// The program of the new version; by default the running one
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Upgrade only the machine of this server or node; may be given several times
+    #[arg(long, value_name = "NAME")]
+    only: Vec<Name>,
+    /// The number of nodes that are upgraded at a time, after the first machine
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=500))]
+    at_once: u16,
+    /// The time for which a machine must do well
+    #[arg(long, value_name = "TIME", default_value = "10s")]
+    healthy_for: Millis,
+    /// The time within which it must begin to. A node whose agent is gone for 30s is lost
+    #[arg(long, value_name = "TIME", default_value = "20s")]
+    deadline: Millis,
+    /// The user for SSH. Others than root need sudo without a password
+    #[arg(long, value_name = "USER", default_value = "root")]
+    ssh_user: String,
+    #[command(flatten)]
+    ssh: SshArgs,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, CommandError> {
+    // An election just before the upgrade is no reason to give up.
+    let client = connect::require(cluster)?.retry_for(arguments.deadline.duration());
+    let runtime = connect::runtime()?;
+    let program = Program::read(&arguments.to.clone().unwrap_or_else(|| crate::own_binary().into()))?;
+    let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, arguments, &program)?;
+    for (name, reason) in &skipped {
+        output::line(&format!("{} {name} is left out: {reason}", style("!").yellow()))?;
+    }
+    let outcome = |upgraded: usize| {
+        let (upgraded, left) = (count(upgraded as u64, "machine"), count(skipped.len() as u64, "machine"));
+        let summary = format!("{upgraded} upgraded, {current} had this program already");
+        match skipped.is_empty() {
+            true => output::line(&format!("{} {summary}", style("✓").green())).map(|()| 0),
+            false => Err(CommandError::new(format!("{left} left out; {summary}"))),
+        }
+    };
+    if due.is_empty() {
+        return outcome(0);
+    }
+    let waves = waves(&due, arguments.at_once.into());
+    output::line(&format!("{PROGRAM} becomes {}, in this order:", version(&program)))?;
+    for (number, wave) in (1..).zip(&waves) {
+        output::line(&format!("{number:>3}. {}", wave.iter().map(Candidate::title).collect::<Vec<_>>().join(", ")))?;
+    }
+    if !arguments.yes && !confirmed("Upgrade?")? {
+        return Err(CommandError::new("nothing was changed"));
+    }
+    let trial = Trial::new(&client, &runtime, &program, arguments);
+    let mut done: Vec<&Candidate> = Vec::new();
+    for wave in waves {
+        let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
+        output::line(&format!("{} copying the program to {names}, and restarting", style("…").yellow()))?;
+        let mut failures = Vec::new();
+        for (machine, result) in wave.iter().zip(trial.upgrade(wave)?) {
+            match result {
+                Ok(()) => done.push(machine),
+                Err(reason) => failures.push(format!("{}: {reason}", machine.name)),
+            }
+        }
+        if !failures.is_empty() {
+            let error =
+                failures.into_iter().fold(CommandError::new("the upgrade failed").code(FAILED), CommandError::cause);
+            // The last server has run the new version even if it failed, so only one that is still to come counts as old.
+            let has_old_server = due.iter().filter(|machine| machine.server.is_some()).count()
+                > done.iter().copied().chain(wave).filter(|machine| machine.server.is_some()).count();
+            return Err(go_back(&trial, &done, has_old_server, arguments.at_once.into())
+                .into_iter()
+                .fold(error, CommandError::hint));
+        }
+    }
+    outcome(done.len())
+}
+
+/// Divides machines into those that are upgraded together. The first one and each server are alone.
+fn waves(machines: &[Candidate], at_once: usize) -> Vec<&[Candidate]> {
+    let alone = machines.iter().take_while(|machine| machine.server.is_some()).count().max(1).min(machines.len());
+    let (alone, together) = machines.split_at(alone);
+    alone.chunks(1).chain(together.chunks(at_once)).collect()
+}
+
+/// Takes upgraded machines back, the last one first. Returns a hint for each kind of machine that stays.
+fn go_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, at_once: usize) -> Vec<String> {
+    let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
+        done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
+    let mut hints = Vec::new();
+    for wave in nodes.chunks(at_once).chain(servers.chunks(1).filter(|_| has_old_server)) {
+        for (machine, result) in wave.iter().zip(trial.go_back(wave)) {
+            hints.extend(
+                result.err().map(|reason| format!("look after {}, which has not gone back: {reason}", machine.name)),
+            );
+        }
+        // A second server that does not come back could cost the majority.
+        if !hints.is_empty() && wave[0].server.is_some() {
+            hints.push("the remaining servers keep the new version".into());
+            break;
+        }
+    }
+    if !servers.is_empty() && !has_old_server {
+        hints.push("the upgraded servers keep the new version; agents of the old one work with them".into());
+    }
+    hints
+}
+
+/// Returns the version of a program and the start of its hash. It may be for another kind of processor, and not run here.
+fn version(program: &Program) -> String {
+    let output = std::path::absolute(&program.path)
+        .and_then(|path| Command::new("timeout").arg("10").arg(path).arg("--version").output());
+    let text = output.ok().and_then(|output| Some(String::from_utf8(output.stdout).ok()?.lines().next()?.to_owned()));
+    format!("{} ({})", text.unwrap_or_else(|| program.path.display().to_string()), &program.sha256[..10])
+}

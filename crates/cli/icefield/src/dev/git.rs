@@ -1,0 +1,104 @@
+//! The git endpoint of a dev cluster.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::PathBuf;
+
+use icefield_fs::write_private;
+use serde::{Deserialize, Serialize};
+
+use super::layout::Layout;
+use crate::building::BuildArguments;
+use crate::command_error::CommandError;
+use crate::commands::git::check_programs;
+use crate::environment::variable;
+use crate::home::home;
+use crate::own_files::own_folder;
+use crate::source::ROOT_FILE;
+use crate::ssh_keys::read_ssh_keys;
+
+/// The fleet of `icefield dev --push` without a file.
+const FLEET: &str =
+    "cluster(\"dev\")\npool(\"node\", count = 2, cpu = 8, memory = \"8GiB\", resources = {\"disk\": \"100GiB\"})\n";
+
+/// The options of a dev cluster's git endpoint.
+#[derive(Debug, Clone)]
+pub(crate) struct DevGit {
+    /// The files with the developer's public keys.
+    pub(crate) keys: Vec<PathBuf>,
+}
+
+/// The git endpoint of a running dev cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RunningGit {
+    /// Its ports on 127.0.0.1.
+    pub(crate) ssh: u16,
+    pub(crate) http: u16,
+}
+
+impl DevGit {
+    /// The port for SSH, if it is free.
+    pub(super) const PORT: u16 = 2222;
+
+    /// Checks that this machine can take pushes with the keys in `files`; without any, with those in `~/.ssh`.
+    pub(crate) fn new(files: &[PathBuf]) -> Result<Self, CommandError> {
+        check_programs()?;
+        let mut keys = files.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
+        if keys.is_empty() {
+            let own = variable("HOME").and_then(|home| fs::read_dir(PathBuf::from(home).join(".ssh")).ok());
+            let own = own.into_iter().flatten().flatten().map(|entry| entry.path());
+            // The folder may also have the keys of other people, but not their private halves.
+            let is_own = |file: &PathBuf| {
+                file.extension().is_some_and(|ending| ending == "pub") && file.with_extension("").exists()
+            };
+            keys = own.filter(|file| is_own(file) && read_ssh_keys(std::slice::from_ref(file)).is_ok()).collect();
+        }
+        if read_ssh_keys(&keys)?.is_empty() {
+            return Err(CommandError::new("you have no SSH key in ~/.ssh")
+                .hint("`ssh-keygen -t ed25519` makes one; --ssh-key FILE names another"));
+        }
+        Ok(Self { keys })
+    }
+
+    /// Writes the file of a fleet with two nodes, and returns its path.
+    pub(crate) fn fleet() -> Result<PathBuf, CommandError> {
+        let file = Layout::prepare(&home()?.join("push"))?.root().join(ROOT_FILE);
+        // A running cluster watches it.
+        if fs::read_to_string(&file).ok().as_deref() != Some(FLEET) {
+            write_private(&file, FLEET.as_bytes())?;
+        }
+        Ok(file)
+    }
+
+    /// Returns the arguments of `icefield git serve` besides those of all processes of the cluster.
+    pub(super) fn arguments(
+        &self,
+        layout: &Layout,
+        ports: RunningGit,
+        build: &BuildArguments,
+    ) -> Result<Vec<OsString>, CommandError> {
+        // With one host key for all dev clusters of a user, ssh does not take the next one for an attacker.
+        let secret = own_folder(&home()?.join("push"))?.join("host-secret");
+        if !secret.exists() {
+            write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;
+        }
+        let mut arguments = vec!["--host-secret".into(), secret.into(), "--data".into(), layout.server("s1").into()];
+        arguments.extend(["--work".into(), layout.root().join("git").into()]);
+        let (ssh, http) = (format!("127.0.0.1:{}", ports.ssh), format!("127.0.0.1:{}", ports.http));
+        arguments.extend(["--ssh", &ssh, "--https", &http, "--build-network", "host"].map(Into::into));
+        arguments.extend(self.keys.iter().flat_map(|file| ["--developer-key".into(), file.into()]));
+        arguments.extend(build.arguments());
+        Ok(arguments)
+    }
+}
+
+impl RunningGit {
+    /// Returns the lines that say how to push.
+    pub(super) fn advice(self) -> String {
+        format!(
+            "deploy a repository:  git remote add icefield ssh://git@127.0.0.1:{}/app && git push icefield HEAD:main\n\
+             or by HTTP:           http://127.0.0.1:{}/app, with `icefield dev token` as the password",
+            self.ssh, self.http
+        )
+    }
+}

@@ -1,0 +1,55 @@
+//! The work of a git endpoint's sessions that needs declarations: building a commit, putting it in force, and the commands by SSH.
+//! The crate `icefield-gitops` has git, the connections and the sandbox.
+
+mod build;
+mod commands;
+mod deploy;
+mod recommended;
+mod rollout;
+mod round;
+mod worker;
+
+use std::path::Path;
+
+use icefield_client::Client;
+use icefield_gitops::{Lease, SandboxSettings, Session, Task, serve_git};
+
+pub(crate) use self::worker::{BuildJob, work};
+use crate::building::BuildArguments;
+use crate::command_error::CommandError;
+
+/// The endpoint's settings for builds.
+#[derive(Debug)]
+pub(crate) struct Workshop {
+    /// The settings of sandboxes.
+    pub(crate) sandbox: SandboxSettings,
+    /// The store, the cache and the key for results.
+    pub(crate) build: BuildArguments,
+}
+
+/// The way of one commit into force.
+#[derive(Clone, Copy)]
+struct Pipeline<'a> {
+    session: &'a Session,
+    workshop: &'a Workshop,
+    /// A client with the rights of the user who is responsible for it.
+    client: &'a Client,
+    /// The lease that keeps others from changing the declaration meanwhile.
+    lease: &'a Lease,
+    /// Shows text to that user.
+    say: &'a (dyn Fn(&str) + Sync),
+}
+
+/// Carries out the task of a session, and returns the exit code.
+pub(crate) fn run(session: &Session, workshop: &Workshop) -> Result<u8, CommandError> {
+    match &session.ticket.task {
+        Task::Git(request) => Ok(serve_git(session, request, &deploy::Deploys { session, workshop })),
+        Task::Command(words) => commands::run(session, workshop, words),
+        Task::Round { declaration, turn } => round::run(session, workshop, declaration.as_ref(), *turn).map(|()| 0),
+    }
+}
+
+fn open_packages(folder: &Path) -> Result<icefield_cache::Packages, CommandError> {
+    icefield_cache::Packages::open(folder)
+        .map_err(|error| CommandError::caused_by("the files of programs cannot be stored", &error))
+}

@@ -1,0 +1,47 @@
+use std::collections::{BTreeMap, VecDeque};
+
+use icefield_placement::ReplicaId;
+use icefield_autoscale::overload::Load;
+use icefield_spec::{Millis, Name, ServiceName, Timestamp};
+
+use crate::State;
+
+/// The time for which new loads can move replicas. After it, a fleet without room is not searched again at every change.
+const FRESH: Millis = Millis::new(120_000);
+
+/// The CPU that replicas are expected to use, and the moves that this leader has lately made for it.
+#[derive(Debug, Clone, Default)]
+pub struct ExpectedLoads {
+    /// The load of one replica of each service that was measured for long enough.
+    pub(crate) by_service: BTreeMap<ServiceName, Load>,
+    /// The time until which they can move replicas.
+    pub(crate) until: Timestamp,
+    /// The time for which a move is counted.
+    day: Millis,
+    /// The times of the moves of the last day.
+    moved: VecDeque<Timestamp>,
+    /// The last move that was proposed, with the node that it leads to.
+    pub(crate) proposed: Option<(ReplicaId, Name)>,
+}
+
+impl ExpectedLoads {
+    /// Replaces the loads of all services. `day` is the shortest that any of them has.
+    pub fn set(&mut self, by_service: BTreeMap<ServiceName, Load>, day: Millis, now: Timestamp) {
+        (self.by_service, self.day, self.until) = (by_service, day, now + FRESH);
+    }
+
+    /// Counts the proposed move if `state` has it, and forgets those that are a day old.
+    pub(crate) fn follow(&mut self, state: &State, now: Timestamp) {
+        let is_made =
+            |(replica, to): &mut (ReplicaId, Name)| state.placed.get(replica).is_some_and(|at| at.node == *to);
+        if self.proposed.take_if(is_made).is_some() {
+            self.moved.push_back(now);
+        }
+        while self.moved.pop_front_if(|at| now - *at >= self.day).is_some() {}
+    }
+
+    /// Returns the number of moves in the last day.
+    pub(crate) fn moves(&self) -> usize {
+        self.moved.len()
+    }
+}

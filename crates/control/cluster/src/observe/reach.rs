@@ -1,0 +1,118 @@
+use std::net::IpAddr;
+
+use icefield_api::{AgentUrl, Heartbeat, Line};
+use icefield_spec::{Host, Name};
+
+use crate::State;
+
+/// The reason why a node cannot be reached as it says.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReachRefusal {
+    /// A URL is without TLS.
+    #[error("{0} is not secured, and the agents of this cluster are reached over https")]
+    Plain(AgentUrl),
+    /// Its address is declared for another node.
+    #[error("{address} is declared as the address of node {other}; give {node} its own with --address")]
+    ForeignAddress {
+        /// The node that has sent the heartbeat.
+        node: Name,
+        /// The address in it.
+        address: Host,
+        /// The node that is declared with that address.
+        other: Name,
+    },
+}
+
+/// Checks the URLs and the address that a node gives for itself, in a cluster with certificates.
+///
+/// Servers and other nodes connect there, so the URLs of its API and its cache must be on the machine that sends the
+/// heartbeat: at its [`Heartbeat::address`], or at `from`, the address that the heartbeat came from. A URL elsewhere is
+/// removed, and the node's message says so. The node then works without logs or without sharing closures.
+///
+/// # Errors
+/// A URL is without TLS, or the address is declared for another node.
+pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), ReachRefusal> {
+    if state.trust.is_empty() {
+        return Ok(());
+    }
+    if let Some(plain) = heartbeat.api.iter().chain(&heartbeat.cache).find(|url| !url.is_secure()) {
+        return Err(ReachRefusal::Plain(plain.clone()));
+    }
+    let is_new = state.nodes.get(node).is_none_or(|record| record.address != *heartbeat.address);
+    if is_new && let Some(other) = declared_for(state, node, &heartbeat.address) {
+        let (node, address, other) = (node.clone(), heartbeat.address.clone(), other.clone());
+        return Err(ReachRefusal::ForeignAddress { node, address, other });
+    }
+    let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
+    let address = heartbeat.address.clone();
+    let is_own = |url: &AgentUrl| *url.host() == address || Some(url.host()) == from.as_ref();
+    let mut elsewhere = Vec::new();
+    for (what, url) in [("API", &mut heartbeat.api), ("cache", &mut heartbeat.cache)] {
+        if let Some(foreign) = url.take_if(|url| !is_own(url)) {
+            elsewhere.push(format!("its {what} is not used: {foreign} is not at its address {address}"));
+        }
+    }
+    if !elsewhere.is_empty() {
+        let own_message = heartbeat.message.take().map(String::from);
+        heartbeat.message = Some(Line::from(elsewhere.into_iter().chain(own_message).collect::<Vec<_>>().join("; ")));
+    }
+    Ok(())
+}
+
+/// Returns another node that the spec declares with this address, unless it declares `node` with it, too.
+fn declared_for<'s>(state: &'s State, node: &Name, address: &Host) -> Option<&'s Name> {
+    let nodes = &state.spec.as_ref()?.nodes;
+    let has_it = |name: &Name| {
+        let declared = nodes.get(name).and_then(|declared| declared.address.as_deref());
+        declared.is_some_and(|declared| Host::new(declared).is_ok_and(|declared| declared == *address))
+    };
+    nodes.keys().find(|name| has_it(name)).filter(|_| !has_it(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use icefield_pki::Authority;
+
+    use super::*;
+    use crate::observe::sample::heartbeat;
+    use crate::state::sample::{Sample, name, spec, time};
+
+    /// Checks a heartbeat of n3 that names this URL and address. The spec declares n1 at 10.0.0.1.
+    fn checked(api: &str, address: &str, from: &str) -> Result<Heartbeat, String> {
+        let mut spec = spec(&["n1", "n3"], &[]);
+        spec.nodes.get_mut("n1").unwrap().address = Some("10.0.0.1".into());
+        let mut sample = Sample::with(&[], &spec);
+        let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
+        let record = icefield_secrets::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
+        Arc::make_mut(&mut sample.state.trust).authorities.push(record);
+        let mut own_message = heartbeat(Vec::new());
+        (own_message.api, own_message.address) = (Some(api.parse().unwrap()), address.parse().unwrap());
+        check_reach(&sample.state, &name("n3"), &mut own_message, from)
+            .map(|()| own_message)
+            .map_err(|refusal| refusal.to_string())
+    }
+
+    #[test]
+    fn a_node_is_reached_at_itself_alone() {
+        let own = "https://10.0.0.3:7800";
+        assert_eq!(checked(own, "10.0.0.3", "10.9.9.9").unwrap().api.unwrap().to_string(), own);
+        assert!(checked(own, "n3.example", "10.0.0.3").unwrap().api.is_some());
+        assert!(checked(own, "n3.example", "::ffff:10.0.0.3").unwrap().api.is_some());
+        let foreign = checked("https://10.0.0.99:22", "10.0.0.3", "10.0.0.3").unwrap();
+        assert_eq!(foreign.api, None);
+        assert_eq!(
+            foreign.message.unwrap(),
+            "its API is not used: https://10.0.0.99:22 is not at its address 10.0.0.3"
+        );
+        let plain = checked("http://127.0.0.1:8899", "127.0.0.1", "127.0.0.1").unwrap_err();
+        assert!(plain.starts_with("http://127.0.0.1:8899 is not secured"), "{plain}");
+    }
+
+    #[test]
+    fn a_node_does_not_take_the_address_that_another_is_declared_with() {
+        let taken = checked("https://10.0.0.1:7800", "10.0.0.1", "10.0.0.1").unwrap_err();
+        assert!(taken.contains("declared as the address of node n1"), "{taken}");
+    }
+}

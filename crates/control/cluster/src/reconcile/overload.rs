@@ -1,0 +1,105 @@
+//! The moves of replicas with `cpu = auto()` away from nodes that are likely to run short of CPU.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::StateVersion;
+use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
+use icefield_autoscale::overload::{Load, LoadedNode, Relief, most_moves, reliefs};
+use icefield_spec::{Cpu, Name, Service, ServiceName, Timestamp};
+
+use super::incremental_planner::IncrementalPlanner;
+use super::safe_moves::PendingMoves;
+use crate::observe::{ExpectedLoads, Observations};
+use crate::{Command, State};
+
+/// Alternative moves, decided from one basis of the state, its suspect nodes, the loads of one time, and the moves so far.
+pub(super) type ReliefMoves = PendingMoves<(StateVersion, BTreeSet<Name>, Timestamp, usize)>;
+
+/// Returns the command with the best move that the rules of a rollout allow now, unless the day's moves are used up.
+pub(super) fn due(
+    state: &State,
+    seen: &Observations,
+    planner: &mut IncrementalPlanner,
+    moves: &mut ReliefMoves,
+    now: Timestamp,
+) -> Option<Command> {
+    let loads = Some(&seen.loads).filter(|loads| now < loads.until)?;
+    let from = (state.basis, seen.health().suspects.clone(), loads.until, loads.moves());
+    moves.update(from, || alternatives(state, loads, planner).unwrap_or_default());
+    moves.step(state, seen, planner, 1, now)
+}
+
+/// Returns the replica that a command of [`due`] moves, and its new node.
+pub(super) fn moved_by(command: &Command) -> Option<(ReplicaId, Name)> {
+    let Command::Place { changes, .. } = command else { return None };
+    let Change { replica, kind: ChangeKind::Move { to, .. }, .. } = changes.first()? else { return None };
+    Some((replica.clone(), to.node.clone()))
+}
+
+/// Returns the points that a move of one of the replicas costs; `None` if they do not move against overload.
+fn move_cost(service: &Service) -> Option<u32> {
+    let may_move = service.unit.auto_cpu().is_some() && super::sizes::can_move(service, &service.unit);
+    may_move.then_some(service.rules.move_cost.unwrap_or(0))
+}
+
+/// True if a replica waits for more memory. Such a replica is not moved against overload, which could undo its move for memory.
+fn lacks_memory(state: &State, replica: &ReplicaId) -> bool {
+    let wanted =
+        state.services.get(&replica.service).and_then(|record| Some(record.wanted_size(record.target_unit()?)));
+    wanted.zip(state.size_of(replica)).is_some_and(|(wanted, present)| present.memory < wanted.memory)
+}
+
+/// Returns the moves that are worth making, the best first; `None` if the day's moves are used up.
+fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalPlanner) -> Option<Vec<Change>> {
+    let spec = state.spec.as_deref()?;
+    let services: Vec<&ServiceName> = loads.by_service.keys().collect();
+    let costs: Vec<Option<u32>> = services.iter().map(|name| spec.services.get(*name).and_then(move_cost)).collect();
+    let placed = |service: usize| state.placed.placement().service(services[service].as_str());
+    let movable_replicas = (0..services.len()).filter(|service| costs[*service].is_some()).flat_map(placed).count();
+    if loads.moves() >= most_moves(movable_replicas) {
+        return None;
+    }
+    let cpus: BTreeMap<Name, _> = spec.fleet().map(|node| (node.name.clone(), state.node_size(&node).cpu)).collect();
+    let names: Vec<&Name> = cpus.keys().collect();
+    let (nodes, replicas): (Vec<LoadedNode>, Vec<Vec<&ReplicaId>>) =
+        cpus.iter().map(|(node, cpu)| loaded(state, node, *cpu, &services)).unzip();
+    let destinations = |node: usize, at: usize| {
+        let good = planner.equally_good_nodes(replicas[node][at]);
+        good.iter().filter_map(|name| names.binary_search(&name).ok()).collect()
+    };
+    let change = |relief: Relief| {
+        let (replica, from) = (replicas[relief.from][relief.replica].clone(), names[relief.from].clone());
+        let ([mean, deviation], cpu) = (relief.load.as_cpu(), nodes[relief.from].cpu);
+        let reason = format!(
+            "{from} risks overload: its replicas use {mean} of {cpu} cpu, with a standard deviation of {deviation}"
+        );
+        // The ports are chosen when the move is checked.
+        let revision = state.placed.get(&replica)?.revision;
+        let to = Assignment { node: names[relief.to].clone(), revision, ports: BTreeMap::new() };
+        Some(Change { replica, kind: ChangeKind::Move { from, to }, reason })
+    };
+    let loads: Vec<Load> = loads.by_service.values().copied().collect();
+    let cost =
+        |node: usize, at: usize| costs[nodes[node].services[at]].filter(|_| !lacks_memory(state, replicas[node][at]));
+    let reliefs = reliefs(&loads, &nodes, cost, destinations);
+    Some(reliefs.into_iter().filter_map(change).collect())
+}
+
+/// Returns a node with its replicas of the `measured` services, and those replicas in the same order. `measured` must be sorted.
+fn loaded<'a>(
+    state: &'a State,
+    node: &'a Name,
+    cpu: Cpu,
+    measured: &[&ServiceName],
+) -> (LoadedNode, Vec<&'a ReplicaId>) {
+    let (mut services, mut replicas, mut unmeasured) = (Vec::new(), Vec::new(), 0_u64);
+    for (replica, _) in state.placed.on_node(node.as_str()) {
+        if let Ok(service) = measured.binary_search(&&replica.service) {
+            services.push(service);
+            replicas.push(replica);
+        } else {
+            unmeasured = unmeasured.saturating_add(state.size_of(replica).map_or(0, |size| size.cpu.millis()));
+        }
+    }
+    (LoadedNode { cpu, services, unmeasured: Cpu::from_millis(unmeasured) }, replicas)
+}

@@ -1,0 +1,179 @@
+//! The way of replicas to the sizes that their services want.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_api::{SizeReason, StateVersion};
+use icefield_placement::ReplicaId;
+use icefield_autoscale::overload::room_to_grow;
+use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
+
+use super::incremental_planner::IncrementalPlanner;
+use super::replica_view::{ReplicaHealth, ReplicaView};
+use super::safe_moves::{PendingMoves, may_go_down};
+use crate::observe::Observations;
+use crate::state::{SizeChange, SizeGrants};
+use crate::{Command, State};
+
+/// Moves to nodes with room, decided from one version of the state, its suspect nodes, and the replicas that lack room.
+pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet<ReplicaId>)>;
+
+/// Returns the command that doubles the memory of services with a replica that was killed for want of it.
+///
+/// A node is believed only about its own replicas, and only about the limit that they have now.
+pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+    let change = |node: &Name, (replica, limit): &(ReplicaId, Bytes)| {
+        let record = state.services.get(&replica.service)?;
+        let unit = record.target_unit()?;
+        let from = record.wanted_size(unit);
+        let is_true = state.placed.get(replica)?.node == *node && state.size_of(replica)?.memory == *limit;
+        let to = unit.nearest_size(Size { memory: Bytes::new(limit.get().saturating_mul(2)), ..from });
+        let (service, reason) = (replica.service.clone(), SizeReason::Killed(*limit));
+        (is_true && from.memory <= *limit && to.memory > from.memory).then_some(SizeChange {
+            service,
+            from,
+            to,
+            reason,
+        })
+    };
+    let changes =
+        seen.nodes().flat_map(|(node, observed)| observed.killed.iter().filter_map(|kill| change(node, kill)));
+    let changes: BTreeMap<ServiceName, SizeChange> = changes.map(|change| (change.service.clone(), change)).collect();
+    let changes: Vec<SizeChange> = changes.into_values().collect();
+    (!changes.is_empty()).then_some(Command::Resize { at: now, changes })
+}
+
+/// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with room for them.
+///
+/// A replica grows only into free room of its node and its quota; see also [`room_to_grow`]. Replicas that have to restart for it, or to
+/// move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
+/// `overload` decides about moves for it.
+pub(super) fn due(
+    state: &State,
+    seen: &Observations,
+    planner: &mut IncrementalPlanner,
+    moves: &mut SizeMoves,
+    now: Timestamp,
+) -> Option<Command> {
+    let mut round = GrantRound {
+        state,
+        seen,
+        now,
+        planner,
+        nodes: BTreeMap::new(),
+        quotas: BTreeMap::new(),
+        cramped: BTreeSet::new(),
+    };
+    let mut grants = SizeGrants::new();
+    for (name, record) in &state.services {
+        if record.sizes.as_ref().is_some_and(|sizes| !sizes.is_settled())
+            && let Some(service) = state.spec.as_ref()?.services.get(name)
+        {
+            round.grant(name, service, &mut grants);
+        }
+    }
+    if !grants.is_empty() {
+        return Some(Command::GrantSizes { at: now, seen: state.version, grants });
+    }
+    let cramped = round.cramped;
+    if cramped.is_empty() {
+        return None;
+    }
+    moves.update((state.version, seen.health().suspects.clone(), cramped.clone()), || {
+        planner.with_wanted_memory(state, &cramped)
+    });
+    moves.step(state, seen, planner, usize::MAX, now)
+}
+
+/// True if the cluster may take a replica of `service` with `unit` to another node for its size.
+pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
+    !service.daemon && !unit.is_tied() && !unit.is_singleton()
+}
+
+/// One decision about all replicas that wait.
+struct GrantRound<'a> {
+    state: &'a State,
+    seen: &'a Observations,
+    now: Timestamp,
+    planner: &'a mut IncrementalPlanner,
+    /// The room that is left on each node that was looked at.
+    nodes: BTreeMap<Name, Size>,
+    /// The same for quotas.
+    quotas: BTreeMap<Name, Size>,
+    /// The replicas that should move, because their nodes have too little memory.
+    cramped: BTreeSet<ReplicaId>,
+}
+
+impl GrantRound<'_> {
+    fn grant(&mut self, name: &ServiceName, service: &Service, grants: &mut SizeGrants) {
+        let (state, seen, now) = (self.state, self.seen, self.now);
+        let Some(record) = state.services.get(name) else { return };
+        if state.waiting_for_size(name).next().is_none() {
+            grants.insert(name.clone(), Vec::new());
+        }
+        let quota = service.namespace.as_ref().and_then(|namespace| self.planner.room_in(namespace));
+        let mut unlimited = Size { cpu: Cpu::from_millis(u64::MAX), memory: Bytes::new(u64::MAX) };
+        let quota = quota.map_or(&mut unlimited, |(namespace, left)| self.quotas.entry(namespace).or_insert(left));
+        let is_rolling = record.rollout.is_under_way() && !record.rollout.rests();
+        let was_killed = record.sizes.as_ref().is_some_and(|sizes| sizes.killed.is_some());
+        let mut restarts = None;
+        for (index, node, unit) in state.waiting_for_size(name) {
+            let replica = ReplicaId::new(name.clone(), index);
+            let room = self.nodes.entry(node.clone()).or_insert_with(|| room_on(state, self.planner, node));
+            let (from, wanted) = (record.size_of(index, unit), record.wanted_size(unit));
+            let allowed = within(from, wanted, *quota);
+            let mut to = within(from, allowed, *room);
+            if to.memory != allowed.memory && can_move(service, unit) {
+                self.cramped.insert(replica.clone());
+            }
+            if was_killed && to.memory < wanted.memory {
+                to.memory = with_free_memory(from.memory, room.memory.min(quota.memory));
+            }
+            if to == from {
+                continue;
+            }
+            if unit.restarts_to_resize(from, to)
+                && ReplicaView::new(state, seen, replica, service.update.healthy_for, now).health != ReplicaHealth::Down
+            {
+                let left = restarts.get_or_insert_with(|| may_go_down(state, seen, self.planner.wanted(), name, now));
+                if is_rolling || *left == 0 {
+                    continue;
+                }
+                *left -= 1;
+            }
+            (*room, *quota) = (less_growth(*room, from, to), less_growth(*quota, from, to));
+            grants.entry(name.clone()).or_default().push((index, to));
+        }
+    }
+}
+
+/// Returns the room that the replicas of a node may grow into.
+fn room_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
+    let (free, declared) = (planner.room_on(node), state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str())));
+    Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(state.node_size(&declared).cpu, free.cpu)), ..free }
+}
+
+/// Returns `to`, except for the resources whose growth is more than `room`.
+fn within(from: Size, to: Size, room: Size) -> Size {
+    Size {
+        cpu: if to.cpu.millis().saturating_sub(from.cpu.millis()) <= room.cpu.millis() { to.cpu } else { from.cpu },
+        memory: if to.memory.get().saturating_sub(from.memory.get()) <= room.memory.get() {
+            to.memory
+        } else {
+            from.memory
+        },
+    }
+}
+
+/// Adds the whole mebibytes that are `free` to `memory`, if they are at least an eighth of it. Less is not worth a restart.
+const fn with_free_memory(memory: Bytes, free: Bytes) -> Bytes {
+    let more = free.get() >> 20 << 20;
+    if more >= memory.get() / 8 { Bytes::new(memory.get() + more) } else { memory }
+}
+
+/// Takes the growth between two sizes from `room`. What a replica gives up counts from the next decision on.
+const fn less_growth(room: Size, from: Size, to: Size) -> Size {
+    Size {
+        cpu: Cpu::from_millis(room.cpu.millis() - to.cpu.millis().saturating_sub(from.cpu.millis())),
+        memory: Bytes::new(room.memory.get() - to.memory.get().saturating_sub(from.memory.get())),
+    }
+}

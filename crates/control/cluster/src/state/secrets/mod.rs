@@ -1,0 +1,112 @@
+//! The sealed secrets of the cluster; see [`icefield_secrets`]. The state alone, in a log or a snapshot, does not open
+//! them.
+
+mod id;
+mod resolve;
+mod step;
+
+use std::collections::BTreeMap;
+
+use icefield_spec::{Name, SecretVersion, Timestamp};
+use icefield_secrets::{KeyId, PublicKey, Sealed, SealedClusterKey};
+use serde::{Deserialize, Serialize};
+
+pub use self::id::SecretId;
+pub use self::resolve::MissingSecret;
+pub use self::step::SecretStep;
+
+/// All secrets, and the servers that can open them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Secrets {
+    /// The number of the newest version of any secret. Each number is used once.
+    pub last: SecretVersion,
+    /// The secrets.
+    pub records: BTreeMap<SecretId, SecretRecord>,
+    /// The cluster key, sealed for each server; `None` before the first secret.
+    pub key: Option<KeyRecord>,
+    /// The public keys of the servers.
+    pub servers: BTreeMap<String, PublicKey>,
+}
+
+/// The cluster key in use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRecord {
+    /// Its id.
+    pub id: KeyId,
+    /// The sealed key of each server.
+    pub granted: BTreeMap<String, Grant>,
+}
+
+/// The cluster key for one server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The server's public key that it is sealed with.
+    pub public: PublicKey,
+    /// The sealed key.
+    pub sealed: SealedClusterKey,
+}
+
+/// One secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretRecord {
+    /// The newest version, and earlier ones that replicas still have or may go back to.
+    pub versions: BTreeMap<SecretVersion, Version>,
+}
+
+/// One value of a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version {
+    /// The value.
+    pub sealed: Sealed,
+    /// The time when it was set.
+    pub set: Timestamp,
+    /// The user who set it.
+    pub by: String,
+}
+
+impl Secrets {
+    /// Returns true if there never was a secret or a key.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the newest version of a secret, with its number.
+    pub fn newest(&self, id: &SecretId) -> Option<(SecretVersion, &Version)> {
+        let (number, version) = self.records.get(id)?.versions.last_key_value()?;
+        Some((*number, version))
+    }
+
+    /// Returns the version with this number, and its secret.
+    pub fn version(&self, number: SecretVersion) -> Option<(&SecretId, &Version)> {
+        self.records.iter().find_map(|(id, record)| Some((id, record.versions.get(&number)?)))
+    }
+
+    /// Returns true if `server` has the cluster key, or if there is none yet.
+    pub fn grants(&self, server: &str) -> bool {
+        self.key.as_ref().is_none_or(|key| key.granted.contains_key(server))
+    }
+
+    /// Grants the cluster key to one server only.
+    pub fn grant_alone(&mut self, server: &str, public: PublicKey, sealed: SealedClusterKey) {
+        self.servers = BTreeMap::from([(server.to_owned(), public.clone())]);
+        if let Some(key) = &mut self.key {
+            key.granted = BTreeMap::from([(server.to_owned(), Grant { public, sealed })]);
+        }
+    }
+
+    /// Drops all secrets together with their key, which is lost. Version numbers go on.
+    pub(crate) fn drop_all(&mut self) {
+        *self = Self { last: self.last, ..Self::default() };
+    }
+}
+
+/// Returns the command that sets the secret `name` of `namespace`.
+pub(crate) fn how_to_set(name: &Name, namespace: Option<&Name>) -> String {
+    match namespace {
+        Some(namespace) => format!("`icefield secret set {name} --namespace {namespace}`"),
+        None => format!("`icefield secret set {name}`"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

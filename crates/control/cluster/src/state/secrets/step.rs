@@ -1,0 +1,230 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_api::StateVersion;
+use icefield_pki::Fingerprint;
+use icefield_spec::{SecretVersion, Timestamp};
+use icefield_secrets::{AuthorityRecord, KeyId, PublicKey, Sealed};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::{Grant, KeyRecord, SecretId, SecretRecord, Version};
+use crate::state::event::{EventDetails, SecretEvent};
+use crate::state::{Effect, Refusal, SecretRefusal, State, Unknown};
+
+/// A change of the secrets. Sealed values were sealed by the server that proposed the change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum SecretStep {
+    /// Gives a secret a value.
+    Set {
+        /// The secret.
+        id: SecretId,
+        /// The value. The step is refused if it is not sealed with the present cluster key.
+        sealed: Sealed,
+        /// The user who sets it.
+        by: String,
+    },
+    /// Removes a secret.
+    Remove {
+        /// The secret.
+        id: SecretId,
+        /// True to remove it even if services or jobs use it.
+        force: bool,
+    },
+    /// Records a server's public key.
+    Public {
+        /// The server.
+        server: String,
+        /// Its key.
+        public: PublicKey,
+    },
+    /// Grants a server the cluster key.
+    Grant {
+        /// The server.
+        server: String,
+        /// The id of the key. The step is refused if the cluster has another key by now.
+        key: KeyId,
+        /// The key, sealed for the server.
+        grant: Grant,
+    },
+    /// Sets the cluster key: the first one, or another one because a server that had the old one was removed.
+    Key {
+        /// The id of the old key. The step is refused if the cluster has another key by now.
+        before: Option<KeyId>,
+        /// The number of the newest version that is sealed anew. The step is refused if there is a newer one.
+        last: SecretVersion,
+        /// The new key.
+        record: KeyRecord,
+        /// All versions of all secrets, by number, with their data keys sealed with the new key. Versions that are not
+        /// listed are dropped.
+        #[serde(deserialize_with = "by_number")]
+        sealed: BTreeMap<SecretVersion, Sealed>,
+        /// The private keys of the certificate authorities, sealed with the new key, by the fingerprints of their
+        /// certificates.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        authorities: BTreeMap<Fingerprint, Sealed>,
+    },
+}
+
+/// Reads a map with numeric keys. JSON has them as strings, and serde does not convert them within an internally tagged
+/// enum.
+fn by_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<SecretVersion, Sealed>, D::Error> {
+    let texts = BTreeMap::<String, Sealed>::deserialize(deserializer)?;
+    let number = |(text, sealed): (String, Sealed)| Ok((text.parse().map_err(D::Error::custom)?, sealed));
+    texts.into_iter().map(number).collect()
+}
+
+impl SecretStep {
+    /// Returns the secret that a user changes with this step.
+    pub(in crate::state) fn changes(&self) -> Option<&SecretId> {
+        match self {
+            Self::Set { id, .. } | Self::Remove { id, .. } => Some(id),
+            Self::Public { .. } | Self::Grant { .. } | Self::Key { .. } => None,
+        }
+    }
+}
+
+impl State {
+    /// Changes the secrets.
+    pub(in crate::state) fn secret_step(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        step: SecretStep,
+    ) -> Result<Effect, Refusal> {
+        match step {
+            SecretStep::Set { id, sealed, by } => self.set_secret(version, at, id, sealed, by),
+            SecretStep::Remove { id, force } => self.remove_secret(at, &id, force),
+            SecretStep::Public { server, public } => {
+                if self.secrets.servers.get(&server) == Some(&public) {
+                    return Ok(Effect::Nothing);
+                }
+                Arc::make_mut(&mut self.secrets).servers.insert(server, public);
+                Ok(Effect::Noted)
+            }
+            SecretStep::Grant { server, key, grant } => {
+                let secrets = Arc::make_mut(&mut self.secrets);
+                let Some(record) = secrets.key.as_mut().filter(|record| record.id == key) else {
+                    return Err(SecretRefusal::KeyReplaced.into());
+                };
+                record.granted.insert(server.clone(), grant);
+                self.log(at, EventDetails::Secret(SecretEvent::Granted { server }));
+                Ok(Effect::Noted)
+            }
+            SecretStep::Key { before, last, record, sealed, authorities } => {
+                let authorities = self.sealed_anew(&record, authorities)?;
+                let effect = self.change_key(at, before.as_ref(), last, record, sealed)?;
+                if let Some(authorities) = authorities {
+                    Arc::make_mut(&mut self.trust).authorities = authorities;
+                }
+                Ok(effect)
+            }
+        }
+    }
+
+    fn set_secret(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        id: SecretId,
+        sealed: Sealed,
+        by: String,
+    ) -> Result<Effect, Refusal> {
+        /// The limit for the number of secrets.
+        const MOST: usize = 10_000;
+        if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
+            return Err(SecretRefusal::KeyReplaced.into());
+        }
+        if self.secrets.records.len() >= MOST && !self.secrets.records.contains_key(&id) {
+            return Err(SecretRefusal::TooMany { limit: MOST as u64 }.into());
+        }
+        let secrets = Arc::make_mut(&mut self.secrets);
+        secrets.last = secrets.last.next();
+        let number = secrets.last;
+        let record = secrets.records.entry(id.clone()).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
+        record.versions.insert(number, Version { sealed, set: at, by });
+        let effect = self.effect_on_gateways(&id);
+        let (now, later) = self.takers_of(&id);
+        let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
+        self.log(at, EventDetails::Secret(event));
+        self.refresh(&self.gateway_nodes(None));
+        let Some(spec) = self.spec_with_newest() else {
+            self.forget_versions();
+            return Ok(effect);
+        };
+        let before = self.spec.clone();
+        let events = self.take_up(version, at, spec);
+        self.refresh(&self.with_other_sinks(before.as_deref()));
+        self.log_all(events);
+        Ok(Effect::Basis)
+    }
+
+    fn remove_secret(&mut self, at: Timestamp, id: &SecretId, force: bool) -> Result<Effect, Refusal> {
+        if !self.secrets.records.contains_key(id) {
+            return Err(Unknown::Secret(id.clone()).into());
+        }
+        let users = self.users_of(id);
+        if !users.is_empty() && !force {
+            return Err(SecretRefusal::InUse { id: id.clone(), users: users.into() }.into());
+        }
+        Arc::make_mut(&mut self.secrets).records.remove(id);
+        self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));
+        self.refresh(&self.gateway_nodes(None));
+        Ok(self.effect_on_gateways(id))
+    }
+
+    fn effect_on_gateways(&self, id: &SecretId) -> Effect {
+        if self.gateways_with(id).is_empty() { Effect::Noted } else { Effect::Basis }
+    }
+
+    /// Returns the authorities with these sealed private keys. Returns `None` if they stay as they are, because there
+    /// are none, or because no server is left that could open their keys.
+    fn sealed_anew(
+        &self,
+        next: &KeyRecord,
+        mut sealed: BTreeMap<Fingerprint, Sealed>,
+    ) -> Result<Option<Vec<AuthorityRecord>>, SecretRefusal> {
+        let is_lost = !self.secrets.key.iter().any(|key| key.granted.keys().any(|one| next.granted.contains_key(one)));
+        if sealed.is_empty() && (is_lost || self.trust.is_empty()) {
+            return Ok(None);
+        }
+        let anew = |record: &AuthorityRecord| {
+            let sealed = sealed.remove(&record.fingerprint())?;
+            Some(AuthorityRecord { key: sealed, ..record.clone() })
+        };
+        let all: Option<Vec<AuthorityRecord>> = self.trust.authorities.iter().map(anew).collect();
+        all.map(Some).ok_or(SecretRefusal::Changed)
+    }
+
+    fn change_key(
+        &mut self,
+        at: Timestamp,
+        before: Option<&KeyId>,
+        last: SecretVersion,
+        record: KeyRecord,
+        mut sealed: BTreeMap<SecretVersion, Sealed>,
+    ) -> Result<Effect, SecretRefusal> {
+        if self.secrets.key.as_ref().map(|key| &key.id) != before || self.secrets.last != last {
+            return Err(SecretRefusal::Changed);
+        }
+        let secrets = Arc::make_mut(&mut self.secrets);
+        for record in secrets.records.values_mut() {
+            record.versions.retain(|number, version| match sealed.remove(number) {
+                Some(sealed) => {
+                    version.sealed = sealed;
+                    true
+                }
+                None => false,
+            });
+        }
+        secrets.records.retain(|_, record| !record.versions.is_empty());
+        let servers = record.granted.iter().map(|(server, grant)| (server.clone(), grant.public.clone()));
+        secrets.servers = servers.collect();
+        secrets.key = Some(record);
+        self.refresh(&self.gateway_nodes(None));
+        let event = if before.is_none() { SecretEvent::KeyCreated } else { SecretEvent::KeyReplaced };
+        self.log(at, EventDetails::Secret(event));
+        Ok(Effect::Noted)
+    }
+}

@@ -1,0 +1,76 @@
+use icefield_api::RotationPhase;
+use icefield_pki::{Fingerprint, Identity};
+use icefield_spec::Timestamp;
+use icefield_secrets::AuthorityRecord;
+
+use super::Trust;
+use crate::state::TrustRefusal;
+
+/// A rotation has two phases, so that nobody ever meets a certificate that it does not trust:
+///
+/// 1. *Spreading*: the new authority is in the bundle, and the old one still issues certificates. This phase lasts until every machine
+///    has reported that it has the bundle, and at least for the time that the operator has chosen, so that users' clients get it too.
+/// 2. *Renewing*: the new authority issues certificates. This phase lasts until every machine has used one of them.
+///
+/// Then the old authority is no longer trusted.
+///
+/// A stolen private key of the old authority is useless after that: only machines that show their own key get a new
+/// certificate. So a rotation cannot start while the key of a machine is unknown.
+impl Trust {
+    /// Starts a rotation.
+    pub(super) fn rotate(&mut self, next: AuthorityRecord, until: Timestamp) -> Result<(), TrustRefusal> {
+        let mark = self.mark.ok_or(TrustRefusal::NoCertificates)?;
+        if let Some(phase) = self.phase {
+            return Err(TrustRefusal::Rotating(phase));
+        }
+        let unknown: Vec<Identity> =
+            self.enrolled.keys().filter(|identity| self.lacks_key(identity)).cloned().collect();
+        if !unknown.is_empty() {
+            return Err(TrustRefusal::UnknownKeys(unknown.into()));
+        }
+        self.authorities.push(next);
+        self.phase = Some(RotationPhase::Spreading);
+        self.spread_until = Some(until);
+        self.trust_now(mark.signer);
+        Ok(())
+    }
+
+    /// Ends `phase`.
+    pub(super) fn advance(&mut self, phase: RotationPhase) -> Result<(), TrustRefusal> {
+        if self.phase != Some(phase) {
+            return Err(TrustRefusal::NotRotating);
+        }
+        let next = self.next_signer().ok_or(TrustRefusal::NotRotating)?;
+        self.spread_until = None;
+        match phase {
+            RotationPhase::Spreading => self.phase = Some(RotationPhase::Renewing),
+            RotationPhase::Renewing => {
+                self.phase = None;
+                self.authorities.retain(|authority| authority.fingerprint() == next);
+            }
+        }
+        self.trust_now(next);
+        Ok(())
+    }
+
+    /// Returns the machines that the rotation waits for; none if no rotation is under way.
+    pub fn waits_for(&self) -> Vec<&Identity> {
+        let (Some(phase), Some(mark)) = (self.phase, self.mark) else { return Vec::new() };
+        let waits = self.enrolled.iter().filter(|(_, enrolment)| match phase {
+            RotationPhase::Spreading => enrolment.bundle != Some(mark.bundle),
+            RotationPhase::Renewing => enrolment.authority != mark.signer,
+        });
+        waits.map(|(identity, _)| identity).collect()
+    }
+
+    /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
+    pub fn trusts(&self, authority: Fingerprint) -> bool {
+        self.mark.is_some_and(|mark| mark.signer == authority)
+            || self.authorities.iter().any(|record| record.fingerprint() == authority)
+    }
+
+    /// Returns the authority that issues certificates after the rotation.
+    fn next_signer(&self) -> Option<Fingerprint> {
+        self.authorities.last().map(AuthorityRecord::fingerprint)
+    }
+}

@@ -1,0 +1,287 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use icefield_api::{RotationPhase, SshKey, SsoConfig};
+use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
+use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
+use icefield_secrets::AuthorityRecord;
+use serde::{Deserialize, Serialize};
+
+use super::enrolment::Report;
+use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
+use crate::state::event::{EventDetails, TrustEvent};
+use crate::state::{Effect, Refusal, SecretRefusal, State, TrustRefusal, Unknown};
+
+/// A change of the cluster's authorities, machines or tokens.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum TrustStep {
+    /// Gives the cluster its first authority, and a token for its first admin.
+    Found {
+        /// The authority.
+        authority: Box<AuthorityRecord>,
+        /// The first server's certificate.
+        server: Chain,
+        /// The admin.
+        admin: Name,
+        /// The admin's token.
+        token: Secret,
+    },
+    /// Creates a join token.
+    CreateJoinToken {
+        /// The token's id.
+        id: TokenId,
+        /// The token's record.
+        record: JoinRecord,
+    },
+    /// Revokes a join token.
+    RevokeJoinToken {
+        /// The token's id.
+        id: TokenId,
+    },
+    /// Enrols a machine and marks its join token as used.
+    Enrol {
+        /// The token.
+        token: TokenId,
+        /// The hash of the machine's request.
+        request: Revision,
+        /// The certificate that it gets.
+        chain: Chain,
+        /// Its report about itself.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        facts: Option<MachineFacts>,
+    },
+    /// Enrols a server that issued itself a certificate after a restore: it has the state, and so the authority.
+    Adopt {
+        /// Its certificate.
+        chain: Chain,
+    },
+    /// Records the certificate that a machine uses and the bundle that it has.
+    Told {
+        /// The machine.
+        identity: Identity,
+        /// The authority of the certificate that it uses.
+        authority: Fingerprint,
+        /// The revision of its bundle.
+        bundle: Revision,
+        /// The key of the certificate that it uses.
+        key: KeyPin,
+        /// The renewal of its certificate, if it has asked for one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        renewal: Option<Renewal>,
+    },
+    /// Records the key of a machine whose key was unknown.
+    Pin {
+        /// The machine.
+        identity: Identity,
+        /// Its key.
+        key: KeyPin,
+    },
+    /// Revokes the certificates of a machine.
+    Forget {
+        /// The machine.
+        identity: Identity,
+    },
+    /// Gives a new user a token.
+    CreateUser {
+        /// The user.
+        name: Name,
+        /// The user's role, namespaces and token.
+        record: UserRecord,
+    },
+    /// Gives a user another token.
+    RotateUser {
+        /// The user.
+        name: Name,
+        /// The new token.
+        token: Secret,
+        /// The time for which the old token stays valid.
+        #[serde(with = "icefield_spec::plain_millis")]
+        overlap: Millis,
+    },
+    /// Replaces the SSH keys of a user.
+    SetSshKeys {
+        /// The user.
+        name: Name,
+        /// The keys.
+        keys: BTreeSet<SshKey>,
+    },
+    /// Revokes the tokens of a user.
+    RevokeUser {
+        /// The user.
+        name: Name,
+    },
+    /// Replaces the single sign-on configuration.
+    ConfigureSso {
+        /// The configuration.
+        config: Box<SsoConfig>,
+    },
+    /// Records a login through single sign-on.
+    OpenSession {
+        /// The ID of the session's token.
+        id: TokenId,
+        /// The session.
+        session: Box<SsoSession>,
+    },
+    /// Starts a rotation of the authority.
+    Rotate {
+        /// The new authority.
+        authority: Box<AuthorityRecord>,
+        /// The earliest time for the end of the first phase.
+        until: Timestamp,
+    },
+    /// Ends a phase of the rotation.
+    Advance {
+        /// The phase.
+        phase: RotationPhase,
+        /// The machines that are no longer waited for.
+        without: Vec<Identity>,
+    },
+}
+
+impl State {
+    /// Changes the authorities, machines or tokens.
+    pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Refusal> {
+        if let TrustStep::Found { authority, .. } | TrustStep::Rotate { authority, .. } = &step
+            && self.secrets.key.as_ref().is_none_or(|key| key.id != authority.key.key)
+        {
+            return Err(SecretRefusal::KeyReplaced.into());
+        }
+        if let TrustStep::Enrol { token, request, chain, .. } = &step
+            && let Some(record) = self.trust.join_tokens.get(token).filter(|record| !record.has_served(*request))
+            && let Some(grant) = &record.pool
+        {
+            self.check_member(&grant.pool.name, chain.identity())?;
+        }
+        // The labels of a machine that replaces another one may differ from those that replicas were placed by.
+        let relabels = matches!(&step, TrustStep::Enrol { chain, facts, .. }
+            if self.nodes.contains_key(chain.identity().name()) && self.facts(chain.identity().name()) != facts.as_ref());
+        match Arc::make_mut(&mut self.trust).carry_out(at, step)? {
+            StepOutcome::Unchanged => return Ok(Effect::Nothing),
+            StepOutcome::Changed => {}
+            StepOutcome::Event(event) => self.log(at, EventDetails::Trust(event)),
+        }
+        Ok(if relabels { Effect::Basis } else { Effect::Noted })
+    }
+}
+
+/// The outcome of a step.
+enum StepOutcome {
+    /// The state is as wanted already.
+    Unchanged,
+    /// The state has changed, without an event.
+    Changed,
+    /// The state has changed, with an event.
+    Event(TrustEvent),
+}
+
+impl Trust {
+    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Refusal> {
+        if self.is_empty() && !matches!(step, TrustStep::Found { .. }) {
+            return Err(TrustRefusal::NoCertificates.into());
+        }
+        let changed = |changed| if changed { StepOutcome::Changed } else { StepOutcome::Unchanged };
+        let event = match step {
+            TrustStep::Found { authority, server, admin, token } => {
+                self.found(at, *authority, &server, admin, token)?;
+                TrustEvent::Founded
+            }
+            TrustStep::CreateJoinToken { id, record } => {
+                let by = record.by.clone();
+                let role = record.role;
+                self.create_join_token(at, id, record)?;
+                TrustEvent::JoinTokenCreated { id, by, role }
+            }
+            TrustStep::RevokeJoinToken { id } => {
+                self.join_tokens.remove(&id).ok_or(Unknown::JoinToken(id))?;
+                TrustEvent::JoinTokenRevoked { id }
+            }
+            TrustStep::Enrol { token, request, chain, facts } => {
+                let machine = chain.identity().clone();
+                if !self.enrol(at, token, request, chain, facts)? {
+                    return Ok(StepOutcome::Unchanged);
+                }
+                TrustEvent::Enrolled { machine, token }
+            }
+            TrustStep::Adopt { chain } => {
+                if self.mark.is_none_or(|mark| mark.signer != chain.authority()) {
+                    return Err(TrustRefusal::OtherAuthority.into());
+                }
+                self.take_in(&chain, None, at);
+                TrustEvent::Adopted { machine: chain.identity().clone() }
+            }
+            TrustStep::Told { identity, authority, bundle, key, renewal } => {
+                return Ok(changed(self.report(&identity, Report { authority, bundle, key, renewal })?));
+            }
+            TrustStep::Pin { identity, key } => return Ok(changed(self.pin(&identity, key))),
+            TrustStep::Forget { identity } => {
+                if !self.expel(&identity, at) {
+                    return Ok(StepOutcome::Unchanged);
+                }
+                TrustEvent::Revoked { machine: identity }
+            }
+            TrustStep::CreateUser { name, record } => {
+                let by = record.by.clone();
+                let role = record.role;
+                self.create_user(at, name.clone(), record)?;
+                TrustEvent::UserCreated { user: name, by, role }
+            }
+            TrustStep::RotateUser { name, token, overlap } => {
+                self.rotate_user(at, &name, token, overlap)?;
+                TrustEvent::UserRotated { user: name }
+            }
+            TrustStep::SetSshKeys { name, keys } => {
+                self.set_ssh_keys(&name, keys)?;
+                TrustEvent::SshKeysChanged { user: name }
+            }
+            TrustStep::RevokeUser { name } => {
+                self.revoke_user(&name)?;
+                TrustEvent::UserRevoked { user: name }
+            }
+            TrustStep::ConfigureSso { config } => {
+                self.configure_sso(*config);
+                TrustEvent::SsoConfigured
+            }
+            TrustStep::OpenSession { id, session } => {
+                self.open_session(at, id, *session)?;
+                return Ok(StepOutcome::Changed);
+            }
+            TrustStep::Rotate { authority, until } => {
+                self.rotate(*authority, until)?;
+                TrustEvent::RotationStarted
+            }
+            TrustStep::Advance { phase, without } => {
+                self.advance(phase)?;
+                TrustEvent::RotationAdvanced { phase, without: without.into() }
+            }
+        };
+        Ok(StepOutcome::Event(event))
+    }
+
+    fn found(
+        &mut self,
+        at: Timestamp,
+        authority: AuthorityRecord,
+        server: &Chain,
+        admin: Name,
+        token: Secret,
+    ) -> Result<(), TrustRefusal> {
+        if !self.is_empty() {
+            return Err(TrustRefusal::HasAuthority);
+        }
+        let signer = authority.fingerprint();
+        self.authorities.push(authority);
+        self.trust_now(signer);
+        self.take_in(server, None, at);
+        let record = UserRecord {
+            role: icefield_api::Role::Admin,
+            namespaces: Default::default(),
+            secrets: vec![token],
+            created: at,
+            by: "the first server".into(),
+            ssh_keys: BTreeSet::new(),
+        };
+        self.users.insert(admin, record);
+        Ok(())
+    }
+}

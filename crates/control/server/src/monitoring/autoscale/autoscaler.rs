@@ -1,0 +1,182 @@
+//! The leader's memory of one service with `auto()`.
+
+use icefield_api::{Hindrance, RolloutState, ScaleReason, ServiceStatus};
+use icefield_cluster::state::ReplicaChange;
+use icefield_metrics::history::Points;
+use icefield_autoscale::{Cause, Lessons, Meter, Need, Observation, Scaler, seconds};
+use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
+
+use super::load::{STARTS, reading, start_seconds, value};
+
+/// The number of steps in a row after which a hindrance is believed.
+const PATIENCE: u32 = 3;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Autoscaler {
+    pub(in crate::monitoring) auto: Autoscale,
+    /// The size of a replica. Needs that were measured with another one mean nothing.
+    cpu: Cpu,
+    meter: Meter,
+    pub(super) scaler: Scaler,
+    pub(super) lessons: Lessons,
+    learned: Option<u32>,
+    pub(super) need: Option<f32>,
+    /// The number of replicas that it would have, if changes are only proposed.
+    pub(super) proposed: Option<u32>,
+    /// The hindrance of the last step, with the number of steps for which it has lasted.
+    pub(super) hindrance: Option<(Hindrance, u32)>,
+    /// The hindrance of the last event, and the time of that event or of the last proposal.
+    told: (Option<Hindrance>, Option<u32>),
+    /// The number of the last proposal that was an event.
+    advised: Option<u32>,
+    /// The number of steps in a row in which its last replicas had no node.
+    unplaced: u32,
+    /// The most replicas that have found room, and the time of that finding.
+    room: Option<(u32, u32)>,
+}
+
+impl Autoscaler {
+    pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
+        let (meter, scaler, lessons, learned, need, proposed, hindrance, told, advised, unplaced, room) =
+            Default::default();
+        Self {
+            auto: auto.clone(),
+            cpu: service.unit.cpu,
+            meter,
+            scaler,
+            lessons,
+            learned,
+            need,
+            proposed,
+            hindrance,
+            told,
+            advised,
+            unplaced,
+            room,
+        }
+    }
+
+    /// True if the service still has the settings that this began with.
+    pub(super) fn is_for(&self, service: &Service) -> bool {
+        service.autoscale.as_ref() == Some(&self.auto) && service.unit.cpu == self.cpu
+    }
+
+    pub(super) fn is_due(&self, now: u32) -> bool {
+        self.learned.is_none_or(|learned| learned.abs_diff(now) >= Lessons::lifetime(&self.auto))
+    }
+
+    pub(super) fn teach(&mut self, lessons: Lessons, now: u32) {
+        (self.lessons, self.learned) = (lessons, Some(now));
+    }
+
+    /// Decides at the end of a step with the measurements in `row`; `lacks_metrics` is true if those of a replica could not be read.
+    /// Returns the change, and the text of an event besides it.
+    pub(super) fn step(
+        &mut self,
+        service: &Service,
+        status: &ServiceStatus,
+        (now, step): (u32, u32),
+        (row, lacks_metrics): (&Points, bool),
+    ) -> (Option<ReplicaChange>, Option<String>) {
+        if self.lessons.start == 0 {
+            self.lessons.start = value(row, STARTS, 0).map_or(0, start_seconds);
+        }
+        let need = self.meter.need(service, &self.auto.target, &reading(service, &self.auto.target, row, 0));
+        // The sum of the other replicas looks like a load that has fallen.
+        let is_partial =
+            lacks_metrics && self.auto.target != LoadTarget { cpu: self.auto.target.cpu, ..LoadTarget::default() };
+        let (is_pinned, is_complete) =
+            (status.scale.is_some(), !is_partial && need.is_some_and(|need| need.is_complete));
+        let is_rolling = status
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| matches!(rollout.state, RolloutState::Progressing | RolloutState::RollingBack));
+        let from = self.proposed.unwrap_or(service.replicas);
+        self.need = need.map(|need| need.replicas);
+        let unhealthy = status.desired.saturating_sub(status.healthy);
+        let seen = Observation {
+            now,
+            step,
+            replicas: from,
+            unhealthy,
+            need: self.need,
+            may_shrink: is_complete && !is_rolling,
+        };
+        let (wanted, cause) = self.scaler.decide(&self.auto, &self.lessons, seen);
+        let acts = !is_pinned && !self.auto.recommend;
+        let to = if acts { wanted.min(self.room(status, now)) } else { wanted };
+        self.proposed = (!acts).then_some(to);
+        let hindrance = match self.need {
+            _ if is_pinned && !self.auto.recommend => Some(Hindrance::Pinned),
+            _ if to < wanted => Some(Hindrance::NoRoom),
+            Some(need) if to == self.auto.max && need > to as f32 * 1.1 => Some(Hindrance::AtMax),
+            _ => (!is_complete).then_some(Hindrance::Unmeasured),
+        };
+        let lasted = self.hindrance.filter(|(last, _)| Some(*last) == hindrance).map_or(0, |(_, steps)| steps);
+        self.hindrance = hindrance.map(|hindrance| (hindrance, lasted.saturating_add(1)));
+        let reason = match to < wanted.min(from) {
+            true => Some(ScaleReason::NoRoom),
+            false => need.map(|need| self.reason(cause, need, service.replicas, step)),
+        };
+        let change = reason.filter(|_| to != service.replicas).map(|reason| ReplicaChange {
+            service: status.name.clone(),
+            from: service.replicas,
+            to,
+            reason,
+        });
+        let note = self.note(change.as_ref().filter(|_| self.auto.recommend), now);
+        (change.filter(|_| acts), note)
+    }
+
+    fn reason(&self, cause: Cause, need: Need, replicas: u32, step: u32) -> ScaleReason {
+        let lead = Millis::new(u64::from(self.lessons.lead(step)) * 1_000);
+        match cause {
+            Cause::Forecast => ScaleReason::Expected { lead },
+            Cause::Trend => ScaleReason::Rising { lead },
+            Cause::Load => {
+                let percent = (100.0 * need.replicas / replicas.max(1) as f32).round() as u32;
+                ScaleReason::Load { signal: need.signal.name(&self.auto.target), percent }
+            }
+        }
+    }
+
+    /// Returns the most replicas to ask for. Those that fit nowhere are taken back for a hold, because they would make the service's
+    /// next rollout fail.
+    fn room(&mut self, status: &ServiceStatus, now: u32) -> u32 {
+        let waiting = status.replicas.iter().rev().take_while(|replica| replica.node.is_none()).count();
+        let placed = u32::try_from(status.replicas.len() - waiting).unwrap_or(u32::MAX);
+        self.unplaced = if placed < status.desired { self.unplaced.saturating_add(1) } else { 0 };
+        if self.unplaced >= PATIENCE {
+            self.room = Some((self.auto.clamp(placed), now));
+        }
+        self.room.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.hold).max(30));
+        self.room.map_or(u32::MAX, |(most, _)| most)
+    }
+
+    /// Returns the text for a new hindrance or for a proposal, at most once in a hold.
+    fn note(&mut self, proposal: Option<&ReplicaChange>, now: u32) -> Option<String> {
+        let lasting = self.hindrance.filter(|(hindrance, steps)| match hindrance {
+            Hindrance::Pinned => false,
+            // Every new service is without measurements until it has started.
+            Hindrance::Unmeasured => *steps >= 4 * PATIENCE,
+            Hindrance::AtMax | Hindrance::NoRoom => *steps >= PATIENCE,
+        });
+        let hindrance = lasting.map(|(hindrance, _)| hindrance);
+        if self.hindrance.is_none() {
+            self.told.0 = None;
+        }
+        if self.told.1.is_some_and(|told| told.abs_diff(now) < seconds(self.auto.hold)) {
+            return None;
+        }
+        let text = match (hindrance.filter(|hindrance| Some(*hindrance) != self.told.0), proposal) {
+            (Some(hindrance), _) => hindrance.to_string(),
+            (None, Some(ReplicaChange { from, to, reason, .. })) if self.advised != Some(*to) => {
+                self.advised = Some(*to);
+                format!("{to} replicas are proposed instead of {from}: {reason}")
+            }
+            (None, _) => return None,
+        };
+        self.told = (hindrance.or(self.told.0), Some(now));
+        Some(text)
+    }
+}

@@ -1,0 +1,72 @@
+//! The load of a service, from the columns of the history.
+
+use icefield_metrics::history::{DAY, History, HistoryError, Points};
+use icefield_metrics::recorder::{Subject, slow_column};
+use icefield_autoscale::{Meter, Reading, Trace, seconds};
+use icefield_spec::{Autoscale, LoadTarget, Service, ServiceName};
+
+/// The column with the longest start of each step, in seconds.
+pub(super) const STARTS: &str = "start_seconds_max";
+
+/// Returns a value of a table; `None` if it was not measured.
+pub(super) fn value(points: &Points, column: &str, row: usize) -> Option<f32> {
+    points.columns.get(column)?.get(row).copied().filter(|value| !value.is_nan())
+}
+
+/// Returns the measurements of one row that matter for `target`.
+pub(super) fn reading(service: &Service, target: &LoadTarget, points: &Points, row: usize) -> Reading {
+    let value = |column: &str| value(points, column, row);
+    let limit = target.slo.as_ref().and_then(|slo| service.objectives.get(slo)?.latency);
+    Reading {
+        seconds: points.times.get(row).map_or(0, |(_, seconds)| *seconds),
+        healthy: value("healthy"),
+        cpu: value("cpu"),
+        requests: value("requests_total"),
+        slow: limit.and_then(|limit| value(&slow_column(limit))),
+        latency: value("latency_p99"),
+        metrics: target.metrics.keys().map(|name| value(&format!("own.{name}"))).collect(),
+    }
+}
+
+/// The past of one service. Beyond the last 24 hours, it has the means of half hours.
+pub(super) struct PastLoads {
+    pub(super) needs: Trace,
+    pub(super) healthy: Trace,
+    /// The seconds within which 99 % of the starts were done.
+    pub(super) start: u32,
+}
+
+impl PastLoads {
+    /// Reads a number of the service's `days` before `now`, in steps of `step` seconds.
+    pub(super) fn read(
+        history: &History,
+        (name, service, auto): (&ServiceName, &Service, &Autoscale),
+        days: u32,
+        (now, step): (u32, u32),
+    ) -> Result<Self, HistoryError> {
+        let (key, length) = (Subject::Service(name).key(), seconds(auto.day).saturating_mul(days));
+        let fine = history.read(&key, length.min(DAY), now)?;
+        let coarse = if length > DAY { history.read(&key, length, now)? } else { Points::default() };
+        let (mut needs, mut healthy, mut starts, mut meter) = (Vec::new(), Vec::new(), Vec::new(), Meter::default());
+        for (points, end) in [(&coarse, fine.times.first().map_or(now, |(time, _)| *time)), (&fine, u32::MAX)] {
+            for (row, &(time, seconds)) in points.times.iter().enumerate().take_while(|(_, (time, _))| *time < end) {
+                let (reading, interval) =
+                    (reading(service, &auto.target, points, row), (time, seconds.min(end - time)));
+                needs.push((
+                    interval,
+                    meter.need(service, &auto.target, &reading).map_or(f32::NAN, |need| need.replicas),
+                ));
+                healthy.push((interval, reading.healthy.unwrap_or(f32::NAN)));
+                starts.extend(value(points, STARTS, row));
+            }
+        }
+        starts.sort_by(f32::total_cmp);
+        let start = starts.get(starts.len() * 99 / 100).map_or(0, |seconds| start_seconds(*seconds));
+        Ok(Self { needs: Trace::of(&needs, step), healthy: Trace::of(&healthy, step), start })
+    }
+}
+
+/// Rounds the time of a start. A node may lie about it, so it is at most an hour.
+pub(super) fn start_seconds(measured: f32) -> u32 {
+    (measured.round() as u32).min(3_600)
+}

@@ -1,0 +1,115 @@
+//! The leader's choice of numbers of replicas. It decides after each step of the history, and learns from the history meanwhile.
+//!
+//! Only its changes are replicated. A new leader learns anew, and takes no replica away before it has measured for a whole hold.
+
+mod autoscaler;
+mod load;
+mod view;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use icefield_api::{EventKind, Risk, Status};
+use icefield_cluster::Command;
+use icefield_cluster::state::{ReplicaChange, SizeChange};
+use icefield_metrics::history::Interval;
+use icefield_metrics::recorder::{Frame, Subject};
+use icefield_autoscale::Lessons;
+use icefield_spec::{Name, ServiceName, Spec};
+
+pub(super) use self::autoscaler::Autoscaler;
+use self::load::PastLoads;
+pub(super) use self::view::most_replicas;
+pub(crate) use self::view::{forecast, replay};
+use super::{Monitoring, lock, now};
+use crate::http::App;
+
+/// The most events of one step that change nothing.
+const NOTES: usize = 20;
+
+/// The results of one step.
+#[derive(Default)]
+pub(super) struct Decided {
+    changes: Vec<ReplicaChange>,
+    notes: Vec<(EventKind, String, String)>,
+    pub(super) sizes: Vec<SizeChange>,
+    pub(super) risks: BTreeMap<Name, Option<Risk>>,
+    pub(super) traffic: Vec<icefield_spec::Flow>,
+}
+
+/// Decides for all services with `auto()`, by the frame of the step that has just ended.
+pub(super) fn decide(
+    monitoring: &Monitoring,
+    time: Interval,
+    (spec, status): (&Spec, &Status),
+    Frame { rows, problems, .. }: &Frame,
+) -> Decided {
+    let (mut autoscalers, mut decided) = (lock(&monitoring.autoscalers), Decided::default());
+    let step = monitoring.step.load(Ordering::Relaxed);
+    autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.is_for(service)));
+    for status in &status.services {
+        let Some(service) = spec.services.get(&status.name) else { continue };
+        let (Some(auto), Some(row)) = (&service.autoscale, rows.get(&Subject::Service(&status.name).key())) else {
+            continue;
+        };
+        let autoscaler = autoscalers.entry(status.name.clone()).or_insert_with(|| Autoscaler::new(service, auto));
+        let measured = (row, problems.contains_key(&status.name));
+        let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), measured);
+        decided.changes.extend(change);
+        let note = note.filter(|_| decided.notes.len() < NOTES);
+        decided.notes.extend(note.map(|note| (EventKind::Scale, format!("service {}", status.name), note)));
+    }
+    decided
+}
+
+impl Decided {
+    /// Proposes the changes and the events. A change that is lost is decided again after the next step.
+    pub(super) async fn propose(self, app: &App) {
+        let (Self { changes, notes, sizes, risks, traffic }, at) = (self, app.clock.now());
+        let commands = [
+            (!changes.is_empty()).then_some(Command::Autoscale { at, changes }),
+            (!sizes.is_empty()).then_some(Command::Resize { at, changes: sizes }),
+            (!risks.is_empty()).then_some(Command::Risks { at, changes: risks }),
+            (!traffic.is_empty()).then_some(Command::Traffic { changes: traffic }),
+            (!notes.is_empty()).then_some(Command::Note { at, notes }),
+        ];
+        for command in commands.into_iter().flatten() {
+            if let Err(error) = app.group.propose(command).await {
+                tracing::debug!(%error, "a decision by measurements was not agreed on");
+            }
+        }
+    }
+}
+
+/// Renews the lessons of all services with `auto()` when they are due. It takes at most a fifth of a processor.
+pub(super) async fn learn(app: &Arc<App>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let due: Vec<ServiceName> = {
+            let (autoscalers, time) = (lock(&app.monitoring.autoscalers), now(app));
+            autoscalers.iter().filter(|(_, autoscaler)| autoscaler.is_due(time)).map(|(name, _)| name.clone()).collect()
+        };
+        for name in due {
+            let began = Instant::now();
+            learn_of(app, name).await;
+            tokio::time::sleep(began.elapsed() * 4).await;
+        }
+    }
+}
+
+async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
+    let service = app.group.state().await.spec.as_ref()?.services.get(&name)?.clone();
+    let (auto, time, step) = (service.autoscale.clone()?, now(app), app.monitoring.step.load(Ordering::Relaxed));
+    let learned = app.monitoring.history.with(move |history| {
+        let past = PastLoads::read(history, (&name, &service, &auto), Lessons::DAYS, (time, step))?;
+        Ok((Lessons::learn(&past.needs, &auto, past.start), name, service))
+    });
+    let (lessons, name, service) = learned.await?;
+    lock(&app.monitoring.autoscalers)
+        .get_mut(&name)
+        .filter(|autoscaler| autoscaler.is_for(&service))?
+        .teach(lessons, time);
+    Some(())
+}

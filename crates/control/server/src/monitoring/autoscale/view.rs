@@ -1,0 +1,154 @@
+//! The answers about forecasts and replays.
+
+use std::sync::atomic::Ordering;
+
+use icefield_api::{ErrorCode, ExpectedLoad, Forecast, PastLoad, Replay, SCHEMA, ScalingRule};
+use icefield_autoscale::{Observation, Profile, Replayer, Trace, propose, seconds};
+use icefield_spec::{Autoscale, Millis, Objective, Service, ServiceName, Timestamp};
+
+use super::Autoscaler;
+use super::load::PastLoads;
+use crate::http::{App, Failure};
+use crate::monitoring::{lock, now};
+
+/// The parts of a day in a forecast.
+const PARTS: u32 = 36;
+/// The most changes in a forecast.
+const CHANGES: usize = 12;
+/// The share of the demand that a service without an objective may lose.
+const BUDGET: f64 = 0.001;
+
+fn timestamp(time: u32) -> Timestamp {
+    Timestamp::from_millis(u64::from(time) * 1_000)
+}
+
+fn millis(seconds: u32) -> Millis {
+    Millis::new(u64::from(seconds) * 1_000)
+}
+
+/// Returns the forecast for a service.
+pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, Failure> {
+    let Some(auto) = &service.autoscale else {
+        let message =
+            format!("{name} has a fixed number of replicas; `icefield replay {name}` shows what auto() would do");
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    };
+    let autoscaler =
+        lock(&app.monitoring.autoscalers).get(&name).filter(|autoscaler| autoscaler.is_for(&service)).cloned();
+    let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
+    let (time, step) = (now(app), app.monitoring.step.load(Ordering::Relaxed));
+    let answer = app.monitoring.history.read(move |history| {
+        let (auto, lessons, day) = (&autoscaler.auto, &autoscaler.lessons, seconds(autoscaler.auto.day));
+        let loads = PastLoads::read(history, (&name, &service, auto), 1, (time, step))?;
+        let parts = |from: u32| {
+            (0..PARTS).map(move |part| [part, part + 1].map(|part| from.saturating_add(part * day / PARTS)))
+        };
+        // A part that is shorter than a step has the value of the step that it is in.
+        let highest = |trace: &Trace, [from, to]: [u32; 2]| {
+            trace.between(from.saturating_sub(trace.step - 1), to.max(from + 1)).measured().reduce(f32::max)
+        };
+        let past = parts(time.saturating_sub(day)).map(|part| PastLoad {
+            at: timestamp(part[0]),
+            need: highest(&loads.needs, part),
+            healthy: highest(&loads.healthy, part),
+        });
+        let future = lessons
+            .profile
+            .as_ref()
+            .map(|profile| (expected_trace(profile, autoscaler.need, (time, step), day), profile.band));
+        let expected = future.iter().flat_map(|(trace, band)| {
+            parts(time).map(move |part| {
+                let need = highest(trace, part).unwrap_or(0.0);
+                ExpectedLoad { at: timestamp(part[0]), need, band: band.map(|error| (need + error).max(0.0)) }
+            })
+        });
+        Ok(Forecast {
+            schema: SCHEMA,
+            replicas: service.replicas,
+            proposed: autoscaler.proposed,
+            need: autoscaler.need,
+            hindrance: autoscaler.hindrance.map(|(hindrance, _)| hindrance),
+            hold: millis(lessons.hold(auto)),
+            follows_trend: lessons.is_brisk,
+            start: millis(lessons.start),
+            forecasts: autoscaler.scaler.forecasts(auto, lessons, step),
+            judged: autoscaler.scaler.trust.judged,
+            too_high: autoscaler.scaler.trust.too_high,
+            past: past.collect(),
+            expected: expected.collect(),
+            changes: future
+                .iter()
+                .flat_map(|(trace, _)| changes(&autoscaler, trace, autoscaler.proposed.unwrap_or(service.replicas)))
+                .take(CHANGES)
+                .collect(),
+            autoscale: auto.clone(),
+            service: name,
+        })
+    });
+    answer.await
+}
+
+/// Returns the expected need in the `day` after `now`.
+fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32), day: u32) -> Trace {
+    let today = (now, need.unwrap_or_else(|| profile.usual(now)));
+    Trace {
+        start: now,
+        step,
+        needs: (0..day).step_by(step as usize).map(|ahead| profile.expected(today, ahead)).collect(),
+    }
+}
+
+/// Returns the most replicas that a service with `replicas` is expected to have within `ahead` seconds.
+pub(in crate::monitoring) fn most_replicas(
+    autoscaler: &Autoscaler,
+    replicas: u32,
+    time: (u32, u32),
+    ahead: u32,
+) -> u32 {
+    let Some(profile) = &autoscaler.lessons.profile else { return replicas };
+    let trace = expected_trace(profile, autoscaler.need, time, ahead.min(seconds(autoscaler.auto.day)));
+    changes(autoscaler, &trace, replicas).map(|(_, replicas)| replicas).fold(replicas, u32::max)
+}
+
+/// Returns the changes that the service's scaler would make for `trace`.
+fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> impl Iterator<Item = (Timestamp, u32)> {
+    let mut scaler = autoscaler.scaler.clone();
+    let change = move |(at, need): (usize, &f32)| {
+        let now = trace.time(at);
+        let seen = Observation { now, step: trace.step, replicas, unhealthy: 0, need: Some(*need), may_shrink: true };
+        let (next, _) = scaler.decide(&autoscaler.auto, &autoscaler.lessons, seen);
+        (std::mem::replace(&mut replicas, next) != next).then(|| (timestamp(now), next))
+    };
+    trace.needs.iter().enumerate().filter_map(change)
+}
+
+/// Runs the last `days` of a service through all rules.
+pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days: u32) -> Result<Replay, Failure> {
+    let usual = || {
+        Autoscale::new(
+            service.replicas.clamp(1, 2),
+            service.replicas.saturating_mul(4).clamp(10, Service::MAX_REPLICAS),
+        )
+    };
+    let auto = service.autoscale.clone().unwrap_or_else(usual);
+    let (time, step) = (now(app), app.monitoring.step.load(Ordering::Relaxed));
+    let answer = app.monitoring.history.read(move |history| {
+        let PastLoads { needs, start, .. } = PastLoads::read(history, (&name, &service, &auto), days, (time, step))?;
+        let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);
+        let fixed = if service.autoscale.is_some() { peak() } else { service.replicas };
+        let outcomes = ScalingRule::ALL.map(|rule| Replayer { trace: &needs, auto: &auto, start, fixed }.run(rule));
+        let budget = service.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(BUDGET);
+        Ok(Replay {
+            schema: SCHEMA,
+            service: name,
+            autoscale: auto,
+            fixed,
+            measured: millis(needs.step.saturating_mul(needs.measured().count() as u32)),
+            start: millis(start),
+            budget,
+            proposed: propose(&outcomes, budget),
+            outcomes: outcomes.into(),
+        })
+    });
+    answer.await
+}

@@ -1,0 +1,151 @@
+//! The leader's checks of what no heartbeat tells: whether nodes can be reached, and whether secrets and certificates can be used.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use icefield_api::Severity::{Page, Ticket};
+use icefield_api::{Condition, ConditionKind, Reach};
+use icefield_client::reach;
+use icefield_cluster::observe::FindingSource;
+use icefield_cluster::state::SecretId;
+use icefield_cluster::{State, view};
+use icefield_pki::SiteCertificate;
+use icefield_spec::{Gateway, GatewayTls, IssuedCertificates, Name, ServiceName, Timestamp};
+use icefield_secrets::ClusterKey;
+use tokio::time::{sleep, timeout};
+
+use super::set_findings;
+use crate::http::App;
+
+/// The time between two rounds of handshakes, and the timeout of one.
+const ROUND: Duration = Duration::from_secs(4);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The nodes that take their turn in each round, and the most failing ones that are tried again besides.
+const NODES_PER_ROUND: usize = 64;
+/// The failed handshakes in a row after which a node counts as unreachable.
+const FAILURES: u32 = 3;
+/// The longest time between two checks of the secrets. A change of them is checked at once.
+const SECRETS_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Tries TCP handshakes with the nodes in turn, during one term. Heartbeats go the other way, and pass through NAT and firewalls.
+pub(super) async fn watch_nodes(app: &App) {
+    let mut failures: BTreeMap<Name, u32> = BTreeMap::new();
+    let mut last: Option<Name> = None;
+    loop {
+        sleep(ROUND).await;
+        let state = app.group.state().await;
+        let address = |node: &Name| {
+            let record = state.nodes.get(node).filter(|record| !record.lost)?;
+            Some(record.api.split_once("://")?.1.to_owned())
+        };
+        let after = last.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let turn: Vec<&Name> =
+            state.nodes.range((after, Bound::Unbounded)).map(|(node, _)| node).take(NODES_PER_ROUND).collect();
+        last = turn.get(NODES_PER_ROUND - 1).copied().cloned();
+        failures.retain(|node, _| address(node).is_some());
+        let nodes = turn.into_iter().chain(failures.keys().take(NODES_PER_ROUND));
+        let targets: BTreeMap<Name, String> = nodes.filter_map(|node| Some((node.clone(), address(node)?))).collect();
+        let outcomes = join_all(targets.values().map(|address| reach(address, HANDSHAKE_TIMEOUT))).await;
+        for (node, outcome) in targets.into_keys().zip(outcomes) {
+            if outcome == Reach::Answers {
+                failures.remove(&node);
+            } else {
+                *failures.entry(node).or_default() += 1;
+            }
+        }
+        let unreachable = failures.iter().filter(|(_, failures)| **failures >= FAILURES);
+        let conditions = unreachable.filter_map(|(node, _)| Some(unreachable_node(node, &address(node)?))).collect();
+        set_findings(app, FindingSource::Network, conditions).await;
+    }
+}
+
+fn unreachable_node(node: &Name, address: &str) -> Condition {
+    let message = format!("node {node} sends heartbeats, but the leader cannot connect to it at {address}");
+    Condition::new(ConditionKind::NodeUnreachable, Page, format!("node/{node}"), message)
+        .hint("requests to its replicas may fail, too; check its firewall, NAT, and its agent's --address")
+}
+
+/// Checks the cluster key and the gateways' certificates during one term.
+pub(super) async fn watch_secrets(app: &App) {
+    let mut changes = app.group.changes();
+    // The observations of a term begin a moment after it.
+    sleep(Duration::from_secs(1)).await;
+    loop {
+        let state = app.group.state().await;
+        set_findings(app, FindingSource::Secrets, secret_conditions(app, &state)).await;
+        let secrets = state.secrets.clone();
+        let gateways = gateway_tls(&state);
+        drop(state);
+        let changed = async {
+            while changes.changed().await.is_ok() {
+                sleep(Duration::from_secs(1)).await;
+                let state = app.group.state().await;
+                if !std::sync::Arc::ptr_eq(&state.secrets, &secrets) || gateway_tls(&state) != gateways {
+                    return;
+                }
+            }
+            std::future::pending().await
+        };
+        let _ = timeout(SECRETS_INTERVAL, changed).await;
+    }
+}
+
+fn gateway_tls(state: &State) -> BTreeMap<ServiceName, GatewayTls> {
+    let gateways = state.spec.iter().flat_map(|spec| spec.gateways());
+    gateways.filter_map(|(name, gateway)| Some((name.clone(), gateway.tls.clone()?))).collect()
+}
+
+fn secret_conditions(app: &App, state: &State) -> Vec<Condition> {
+    match app.vault.cluster_key(state) {
+        Ok(None) => Vec::new(),
+        Ok(Some(key)) => {
+            let gateways = state.spec.iter().flat_map(|spec| spec.gateways());
+            let now = app.clock.now();
+            let conditions = gateways.flat_map(|(name, gateway)| {
+                let certificates = certificates(state, &key, name, gateway).into_iter();
+                certificates.filter_map(move |(source, pem)| certificate_condition(name, &source, &pem, now))
+            });
+            conditions.collect()
+        }
+        Err(error) => {
+            let name = app.group.name();
+            let message = format!("server {name} cannot decrypt the cluster's secrets and its CA: {error}");
+            let condition = Condition::new(ConditionKind::SecretsUnavailable, Page, format!("server/{name}"), message);
+            vec![condition.hint("its secrets.key is lost; if no other server has the key, restore a backup with --key")]
+        }
+    }
+}
+
+/// Returns the certificates of a gateway as PEM, each with a description of its source.
+fn certificates(state: &State, key: &ClusterKey, name: &ServiceName, gateway: &Gateway) -> Vec<(String, String)> {
+    let namespace = state.spec.as_ref().and_then(|spec| spec.services.get(name)?.namespace.clone());
+    let open = |secret: &Name| {
+        let id = SecretId { namespace: namespace.clone(), name: secret.clone() };
+        let value = key.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
+        Some(String::from_utf8_lossy(value.reveal()).into_owned())
+    };
+    if let Some(GatewayTls::Secrets { secrets }) = &gateway.tls {
+        return secrets.iter().filter_map(|secret| Some((format!("in the secret {secret}"), open(secret)?))).collect();
+    }
+    let issued = gateway.acme(name).and_then(|(_, secret)| serde_json::from_str(&open(&secret)?).ok());
+    let IssuedCertificates { certificates, .. } = issued.unwrap_or_default();
+    let hosts = gateway.hosts();
+    let used = certificates.into_iter().filter(|(host, _)| hosts.contains(host.as_str()));
+    used.map(|(host, issued)| (format!("for {host}"), issued.pem)).collect()
+}
+
+fn certificate_condition(gateway: &ServiceName, source: &str, pem: &str, now: Timestamp) -> Option<Condition> {
+    let new = |kind, severity, problem: String| {
+        let message = format!("the certificate of the gateway {gateway} {source} {problem}");
+        Condition::new(kind, severity, format!("service/{gateway}"), message)
+    };
+    match SiteCertificate::from_pem(pem).and_then(|certificate| certificate.check(now).map(|()| certificate)) {
+        Err(error) => Some(new(ConditionKind::CertificateInvalid, Page, format!("cannot be used: {error}"))),
+        Ok(certificate) if certificate.expires_soon(now) => {
+            Some(new(ConditionKind::CertificateExpiring, Ticket, view::expiry(certificate.not_after, now)))
+        }
+        Ok(_) => None,
+    }
+}

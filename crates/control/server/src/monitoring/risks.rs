@@ -1,0 +1,124 @@
+//! The leader's watch for signs that nodes are about to fail. It judges them after each step.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{FailureSign, Hardware, NodeState, NodeStatus, Risk};
+use icefield_cluster::State;
+use icefield_autoscale::{Member, Risks};
+use icefield_spec::{Name, Timestamp};
+
+/// The milliseconds by which a clock may differ from the median of all. A sample may take a while to arrive.
+const CLOCK_TOLERANCE: u64 = 10_000;
+
+/// The leader's scores for the risks of nodes during one term.
+#[derive(Debug, Default)]
+pub struct RiskWatch {
+    /// The scores; `None` before the first step.
+    risks: Option<Risks>,
+    /// The nodes at the last step.
+    before: BTreeMap<Name, LastSeen>,
+}
+
+/// The newest report of each node's hardware since the last step, with the milliseconds by which its clock was ahead. It has a lock
+/// of its own, so that no sample waits while a large fleet is judged.
+#[derive(Debug, Default)]
+pub struct HardwareReports(BTreeMap<Name, (Hardware, i64)>);
+
+#[derive(Debug, Clone, Copy)]
+struct LastSeen {
+    is_lost: bool,
+    started: Option<Timestamp>,
+    hardware: Option<Hardware>,
+}
+
+impl HardwareReports {
+    /// Notes the report of a node, which has arrived `now`.
+    pub fn add(&mut self, node: &Name, hardware: Hardware, now: Timestamp) {
+        let ahead = hardware.clock.millis().checked_signed_diff(now.millis()).unwrap_or(i64::MAX);
+        self.0.insert(node.clone(), (hardware, ahead));
+    }
+}
+
+impl RiskWatch {
+    /// Ends a step in which the heartbeats of the nodes `late`, which are sorted, came late. `now` is in seconds. Returns the
+    /// risks that have changed.
+    pub fn step(
+        &mut self,
+        state: &State,
+        nodes: &[NodeStatus],
+        reports: &HardwareReports,
+        late: &[Name],
+        now: u32,
+    ) -> BTreeMap<Name, Option<Risk>> {
+        let risks = if state.risk_policy().is_some() {
+            self.judge(state, nodes, reports, late, now)
+        } else {
+            *self = Self::default();
+            BTreeMap::new()
+        };
+        let changed = risks.keys().chain(state.risks.keys()).filter(|node| risks.get(*node) != state.risks.get(*node));
+        changed.map(|node| (node.clone(), risks.get(node).copied())).collect()
+    }
+
+    fn judge(
+        &mut self,
+        state: &State,
+        nodes: &[NodeStatus],
+        HardwareReports(reports): &HardwareReports,
+        late: &[Name],
+        now: u32,
+    ) -> BTreeMap<Name, Risk> {
+        let nodes: Vec<&NodeStatus> =
+            nodes.iter().filter(|node| !matches!(node.state, NodeState::Joining | NodeState::Undeclared)).collect();
+        let before = std::mem::take(&mut self.before);
+        // The 0 is the clock of this server, which counts as one more.
+        let mut offsets: Vec<i64> = reports.values().map(|(_, ahead)| *ahead).chain([0]).collect();
+        offsets.sort_unstable();
+        let (usual, mut signs) = (offsets[offsets.len() / 2], Vec::new());
+        for (at, node) in nodes.iter().enumerate() {
+            let (report, before) = (reports.get(&node.name), before.get(&node.name));
+            let hardware = report.map(|(hardware, _)| *hardware).or(before.and_then(|before| before.hardware));
+            let seen = LastSeen { is_lost: node.state == NodeState::Lost, started: node.started, hardware };
+            self.before.insert(node.name.clone(), seen);
+            let Some(before) = before else { continue };
+            let has_more = |count: fn(Hardware) -> u64| {
+                before.hardware.zip(hardware).is_some_and(|(then, now)| count(now) > count(then))
+            };
+            let found = [
+                (FailureSign::MemoryErrors, has_more(|hardware| hardware.memory_errors)),
+                (FailureSign::DiskErrors, has_more(|hardware| hardware.disk_errors)),
+                (
+                    FailureSign::LateHeartbeats,
+                    node.state == NodeState::Suspect || late.binary_search(&node.name).is_ok(),
+                ),
+                (FailureSign::Restarts, seen.started != before.started),
+                (FailureSign::BadClock, report.is_some_and(|(_, ahead)| ahead.abs_diff(usual) > CLOCK_TOLERANCE)),
+                // A node that was emptied has been switched off on purpose.
+                (
+                    FailureSign::Lost,
+                    seen.is_lost
+                        && !before.is_lost
+                        && state.nodes.get(&node.name).is_some_and(|record| !record.draining),
+                ),
+            ];
+            signs.extend(found.into_iter().filter(|(_, is_seen)| *is_seen).map(|(sign, _)| (at, sign)));
+        }
+        let fleet: Vec<Member<'_>> = nodes.iter().map(|node| member(node)).collect();
+        let risks = self.risks.get_or_insert_with(|| Risks::resume(&state.risks, now));
+        risks.note(&fleet, &signs, now);
+        // A lost node must have its risk when it returns, and must not use up the places of those that can still be left.
+        let (lost, present): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == NodeState::Lost);
+        let mut judged = risks.judge(
+            &present.into_iter().map(|node: &&NodeStatus| member(node)).collect::<Vec<_>>(),
+            &state.risks,
+            now,
+        );
+        judged.extend(lost.into_iter().flat_map(|node| risks.judge(&[member(node)], &state.risks, now)));
+        judged
+    }
+}
+
+fn member(node: &NodeStatus) -> Member<'_> {
+    let label = |name: &str| node.labels.get(name).map(String::as_str);
+    Member { name: &node.name, rack: label("rack"), zone: label("zone") }
+}

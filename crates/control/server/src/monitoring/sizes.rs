@@ -1,0 +1,274 @@
+//! The leader's choice of sizes for replicas, and its proposals for the others. It learns them from the history every half hour.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use icefield_api::{SizeReason, Sizing};
+use icefield_cluster::state::SizeChange;
+use icefield_cluster::{Command, State, view};
+use icefield_metrics::history::{DAY, History, HistoryError, Points};
+use icefield_metrics::recorder::{Frame, Subject};
+use icefield_raft::blocking;
+use icefield_autoscale::overload::Load;
+use icefield_autoscale::seconds;
+use icefield_autoscale::size::{self, FleetDay};
+use icefield_spec::{Cpu, Millis, Name, ServiceName, Size, Unit};
+
+use super::{Monitoring, lock, now};
+use crate::http::App;
+
+/// The most intervals of a day.
+const INTERVALS: u32 = 288;
+/// The days whose peaks of memory count, and for which a service keeps the memory that it got after a kill.
+const MEMORY_DAYS: u32 = 7;
+/// The passes over all services in a day.
+const PASSES: u32 = 48;
+/// The seconds from a change of the services to the next pass.
+const SOON: u32 = 60;
+
+/// The measured use of a service's replicas.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MeasuredUse {
+    pub(super) used: Size,
+    proposed: Size,
+    load: Load,
+    /// The seconds that were measured in the last day.
+    measured: u32,
+    was_killed: bool,
+}
+
+impl MeasuredUse {
+    /// True if an hour of a `day` was measured. Less may be only the work of starting.
+    const fn is_proven(&self, day: u32) -> bool {
+        self.measured >= day / 24
+    }
+}
+
+/// The past of one service.
+#[derive(Debug, Default)]
+struct PastUse {
+    /// The cores of a replica in each interval of the day before the last one, and of the last one.
+    cores: [Vec<f32>; 2],
+    /// The most memory of a replica on each day, oldest first.
+    peaks: Vec<f32>,
+}
+
+fn day_of(unit: &Unit) -> u32 {
+    unit.autosize.map_or(DAY, |auto| seconds(auto.day))
+}
+
+/// True if the measured memory tells what the program needs. A virtual machine fills all that it gets with caches.
+fn shows_memory(unit: &Unit) -> bool {
+    unit.run.vm().is_none()
+}
+
+/// True if a replica of the service was killed for want of memory in the days whose peaks count.
+fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool {
+    let killed = state.services.get(service).and_then(|record| record.sizes.as_ref()?.killed);
+    killed.is_some_and(|at| (at.millis() / 1_000).abs_diff(now.into()) < u64::from(day * MEMORY_DAYS))
+}
+
+/// Returns the size to propose for replicas of `unit` that have `present`. The peak that ends in a kill is rarely measured.
+fn proposal(unit: &Unit, known: &MeasuredUse, present: Size) -> Size {
+    let memory = match known.proposed.memory {
+        _ if !shows_memory(unit) => present.memory,
+        memory if known.was_killed => memory.max(present.memory),
+        memory => memory,
+    };
+    Size { memory, ..known.proposed }
+}
+
+impl Monitoring {
+    /// Returns the size of a service with `unit` beside its use; `None` if it is fixed and there is nothing to propose yet.
+    pub(crate) fn sizing(&self, state: &State, service: &ServiceName, unit: &Unit) -> Option<Sizing> {
+        let known = lock(&self.uses).get(service).copied();
+        let proven = known.filter(|known| known.is_proven(day_of(unit)));
+        let sizing = (proven.is_some() || unit.autosize.is_some()).then(|| view::sizing(state, service, unit))?;
+        Some(Sizing {
+            used: known.map(|known| known.used),
+            killed: known.is_some_and(|known| known.was_killed),
+            proposed: proven.map(|known| proposal(unit, &known, sizing.asked)),
+            measured: Millis::new(known.map_or(0, |known| u64::from(known.measured) * 1_000)),
+            ..sizing
+        })
+    }
+}
+
+/// Returns more memory for the services with a replica that came near its limit in the step of `frame`.
+pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
+    let change = |name: &ServiceName, unit: &Unit| {
+        unit.auto_memory().filter(|_| shows_memory(unit))?;
+        let used = *frame.rows.get(&Subject::Service(name).key())?.columns.get("memory_max")?.first()?;
+        let from = state.services.get(name)?.wanted_size(unit);
+        let to = unit.nearest_size(Size { memory: size::memory_near_limit(used, from.memory)?, ..from });
+        // Replicas that wait for memory have another limit.
+        let is_due = to != from && !state.waits_for_memory(name);
+        is_due.then(|| SizeChange {
+            service: name.clone(),
+            from,
+            to,
+            reason: SizeReason::NearLimit(size::mebibytes(used)),
+        })
+    };
+    state.services.iter().filter_map(|(name, record)| change(name, record.target_unit()?)).collect()
+}
+
+/// Learns during one term, with at most a fifth of a processor.
+pub(super) async fn learn(app: &Arc<App>) {
+    let (mut last, mut learned) = (Instant::now(), Vec::new());
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let Some(spec) = app.group.state().await.spec.clone() else { continue };
+        let shortest = spec.services.values().map(|service| day_of(&service.unit)).min().unwrap_or(DAY);
+        let pause = if spec.services.keys().eq(&learned) { shortest / PASSES } else { SOON.min(shortest / PASSES) };
+        if last.elapsed().as_secs() >= u64::from(pause) {
+            learned = spec.services.keys().cloned().collect();
+            pass(app).await;
+            last = Instant::now();
+        }
+    }
+}
+
+async fn pass(app: &App) -> Option<()> {
+    let (spec, time) = (app.group.state().await.spec.clone()?, now(app));
+    let step = app.monitoring.step.load(Ordering::Relaxed).max(1);
+    // Only services with the same day have the same intervals.
+    let mut groups: BTreeMap<u32, Vec<(ServiceName, PastUse)>> = BTreeMap::new();
+    let mut owed = Duration::ZERO;
+    for (name, service) in &spec.services {
+        let (began, key, day) = (Instant::now(), Subject::Service(name).key(), day_of(&service.unit));
+        let past = app.monitoring.history.with(move |history| PastUse::read(history, &key, day, (time, step))).await?;
+        groups.entry(day).or_default().push((name.clone(), past));
+        owed += began.elapsed() * 4;
+        if owed > Duration::from_millis(50) {
+            tokio::time::sleep(std::mem::take(&mut owed)).await;
+        }
+    }
+    let state = app.group.state().await;
+    let shortest = Millis::new(u64::from(*groups.keys().next().unwrap_or(&DAY)) * 1_000);
+    let judged = blocking(move || {
+        let (mut uses, mut loads) = (BTreeMap::new(), BTreeMap::new());
+        for (day, services) in groups {
+            let judged = judge(&state, (day, time), services);
+            let proven = judged.iter().filter(|(_, known)| known.is_proven(day));
+            loads.extend(proven.map(|(name, known)| (name.clone(), known.load)));
+            uses.extend(judged);
+        }
+        let changes: Vec<SizeChange> = uses.iter().filter_map(|(name, used)| change(&state, name, used)).collect();
+        (uses, loads, changes)
+    });
+    let (uses, loads, changes) = judged.await.ok()?;
+    *lock(&app.monitoring.uses) = uses;
+    app.leading.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
+    if !changes.is_empty() {
+        app.group.propose(Command::Resize { at: app.clock.now(), changes }).await.ok()?;
+    }
+    Some(())
+}
+
+/// Returns the use of services with the same `day`.
+fn judge(
+    state: &State,
+    (day, now): (u32, u32),
+    services: Vec<(ServiceName, PastUse)>,
+) -> Vec<(ServiceName, MeasuredUse)> {
+    let mut by_node: BTreeMap<&Name, Vec<usize>> = BTreeMap::new();
+    let (mut before, mut last, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    for (at, (name, PastUse { cores: [earlier, later], peaks })) in services.into_iter().enumerate() {
+        state
+            .placed
+            .placement()
+            .service(name.as_str())
+            .for_each(|(_, placed)| by_node.entry(&placed.node).or_default().push(at));
+        before.push(earlier);
+        last.push(later);
+        rest.push((name, peaks));
+    }
+    let nodes: Vec<Vec<usize>> = by_node.into_values().collect();
+    let margin = size::cpu_margin(FleetDay(&last).fullness(&nodes, &FleetDay(&before).shares(&nodes)));
+    let (shares, recent) = (FleetDay(&last).shares(&nodes), FleetDay(&last).recent());
+    let measured = |(at, (name, peaks)): (usize, (ServiceName, Vec<f32>))| {
+        let cpu = Cpu::from_millis((size::mean(&last[at])? * 1e3).round() as u64);
+        let used = Size { cpu, memory: size::mebibytes(peaks.iter().copied().fold(0.0, f32::max)) };
+        let proposed =
+            Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
+        let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
+        let was_killed = was_killed(state, &name, day, now);
+        Some((name, MeasuredUse { used, proposed, load: Load::after(&last[at]), measured, was_killed }))
+    };
+    rest.into_iter().enumerate().filter_map(measured).collect()
+}
+
+/// Returns the change of a service's size that its use calls for. It gets less only after nine tenths of a day were measured.
+fn change(state: &State, name: &ServiceName, known: &MeasuredUse) -> Option<SizeChange> {
+    let record = state.services.get(name)?;
+    let unit = record.target_unit()?;
+    // Without replicas the measured day only gets shorter, and its last values would decide.
+    state.placed.placement().service(name.as_str()).next()?;
+    let (from, day) = (record.wanted_size(unit), day_of(unit));
+    // The use of the next revision is not known yet.
+    let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();
+    let to = unit.nearest_size(size::next_size(from, proposal(unit, known, from), is_known));
+    (to != from).then(|| SizeChange { service: name.clone(), from, to, reason: SizeReason::Use(known.used) })
+}
+
+impl PastUse {
+    fn read(history: &History, key: &str, day: u32, (now, step): (u32, u32)) -> Result<Self, HistoryError> {
+        let length = day * MEMORY_DAYS;
+        let fine = history.read(key, length.min(DAY), now)?;
+        let coarse = if length > DAY { history.read(key, length, now)? } else { Points::default() };
+        Ok(Self::of(&coarse, &fine, day, (now, step)))
+    }
+
+    /// Divides measurements into intervals. Times without a healthy replica say nothing about the CPU that one needs.
+    fn of(coarse: &Points, fine: &Points, day: u32, (now, step): (u32, u32)) -> Self {
+        let intervals = (day / step).clamp(1, INTERVALS);
+        let (mut sums, mut peaks) = (vec![(0.0, 0.0); 2 * intervals as usize], vec![f32::NAN; MEMORY_DAYS as usize]);
+        for (points, end) in [(coarse, fine.times.first().map_or(now, |(time, _)| *time)), (fine, now)] {
+            let [cpu, healthy, memory] = ["cpu", "healthy", "memory_max"].map(|column| points.columns.get(column));
+            for (row, &(time, seconds)) in points.times.iter().enumerate().filter(|(_, (time, _))| *time < end) {
+                let value =
+                    |column: Option<&Vec<f32>>| column.and_then(|values| values.get(row)).copied().unwrap_or(f32::NAN);
+                let age = |time: u32| now.saturating_sub(time).saturating_sub(1);
+                if let Some(peak) = peaks.get_mut((age(time) / day) as usize) {
+                    *peak = peak.max(value(memory));
+                }
+                let interval = |time: u32| (u64::from(age(time)) * u64::from(intervals) / u64::from(day)) as usize;
+                let (cores, last) = (value(cpu) / value(healthy), time.saturating_add(seconds.max(1) - 1).min(end));
+                for sum in sums.iter_mut().take(interval(time) + 1).skip(interval(last)).filter(|_| cores.is_finite()) {
+                    *sum = (sum.0 + cores, sum.1 + 1.0);
+                }
+            }
+        }
+        let mut earlier: Vec<f32> = sums.into_iter().rev().map(|(sum, count)| sum / count).collect();
+        let later = earlier.split_off(intervals as usize);
+        peaks.reverse();
+        Self { cores: [earlier, later], peaks }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_past_is_divided_into_days_without_what_is_from_tomorrow_or_was_never_healthy() {
+        let row = |time, seconds, [cpu, healthy, memory]: [f32; 3]| {
+            let values = [("cpu", cpu), ("healthy", healthy), ("memory_max", memory)];
+            Points::one((time, seconds), values.map(|(name, value)| (name.to_owned(), value)).to_vec())
+        };
+        let fine = [
+            row(970, 10, [4.0, 2.0, 5.0]),
+            row(980, 10, [9.0, 0.0, 7.0]),
+            row(990, 10, [3.0, 1.0, 6.0]),
+            row(2_000, 10, [1e6; 3]),
+        ];
+        let past = PastUse::of(&row(940, 20, [1.0, 1.0, 9.0]), &Points::union(&fine), 30, (1_000, 10));
+        assert_eq!(
+            format!("{:?} {:?}", past.cores, &past.peaks[4..]),
+            "[[1.0, 1.0, NaN], [2.0, NaN, 3.0]] [NaN, 9.0, 7.0]"
+        );
+    }
+}

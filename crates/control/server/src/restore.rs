@@ -1,0 +1,76 @@
+use std::path::Path;
+use std::sync::Arc;
+
+use icefield_cluster::State;
+use icefield_raft::{Disk, FolderError, Member, RestoreError, Restored};
+use icefield_secrets::{ClusterKey, RecoveryError, RecoveryKey, ServerKey};
+
+use crate::clock::Clock;
+use crate::vault::KeyFile;
+
+/// The treatment of everything that is sealed in a backup: the secrets, and the private key of the certificate authority.
+#[derive(Debug, Clone, Copy)]
+pub enum RestoreSecrets<'a> {
+    /// Open it with the `secrets.key` in the new server's folder, if that belongs to a server of the backed-up cluster.
+    /// Restoring is refused if something is sealed and there is no such key.
+    Required,
+    /// Open it with this key.
+    Open(&'a RecoveryKey),
+    /// Drop it. Secrets must then be set anew, there will be another authority, and machines must join again.
+    Drop,
+}
+
+/// Creates the folder of a new group from a backup, as [`icefield_raft::restore`] does, and takes over its `secrets`.
+///
+/// # Errors
+/// The backup is damaged, the folder cannot be used, or the backup's secrets cannot be opened.
+pub fn restore(
+    disk: &Arc<dyn Disk>,
+    me: Member,
+    group: String,
+    backup: &[u8],
+    secrets: RestoreSecrets<'_>,
+) -> Result<Restored, RestoreError> {
+    let name = me.name.clone();
+    let data = disk.path("");
+    let prepare = |state: &mut State| take_over(state, &name, &data, secrets);
+    icefield_raft::restore(disk, me, group, Clock::start().now(), backup, prepare)
+}
+
+/// Returns the error for secrets that cannot be taken over.
+fn refused(error: RecoveryError) -> RestoreError {
+    RestoreError::Refused(Box::new(error))
+}
+
+/// Changes the `state` of a backup so that the server `name` with the folder `data` can open what is sealed in it. The
+/// servers of the backed-up cluster cannot open it any more.
+///
+/// # Errors
+/// There is no key, it belongs to another backup, or the folder cannot be written.
+fn take_over(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_>) -> Result<(), RestoreError> {
+    let file = KeyFile::of(data);
+    let io = |source| RestoreError::from(FolderError::Io { path: file.path().to_owned(), source });
+    let Some(record) = &state.secrets.key else { return Ok(()) };
+    let opened = match with {
+        RestoreSecrets::Open(key) if *key.cluster_key().id() != record.id => {
+            return Err(refused(RecoveryError::OtherKey(record.id.to_string())));
+        }
+        RestoreSecrets::Open(key) => Some((key.cluster_key().clone(), ServerKey::generate())),
+        RestoreSecrets::Required => file.read().map_err(io)?.and_then(|own| {
+            let key = record.granted.values().find_map(|grant| ClusterKey::granted(&own, &grant.sealed).ok())?;
+            Some((key, own))
+        }),
+        RestoreSecrets::Drop => None,
+    };
+    let Some((key, server)) = opened else {
+        let is_needed = !state.secrets.records.is_empty() || !state.trust.is_empty();
+        if is_needed && matches!(with, RestoreSecrets::Required) {
+            return Err(refused(RecoveryError::NoKey(state.secrets.records.len())));
+        }
+        state.drop_sealed();
+        return Ok(());
+    };
+    let granted = key.grant(&server.public()).map_err(|error| refused(error.into()))?;
+    Arc::make_mut(&mut state.secrets).grant_alone(name, server.public(), granted);
+    file.write(&server).map_err(io)
+}

@@ -1,0 +1,163 @@
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{TokenProof, Validity};
+use icefield_client::{IdentityFolder, KeyringContent};
+use icefield_cluster::state::{Secret, TrustStep, VALIDITY};
+use icefield_cluster::{Applied, Command, State};
+use icefield_fs::write_private;
+use icefield_pki::{Authority, Chain, Credential, Identity, KeyPair, UserToken};
+use icefield_raft::{Group, Leader};
+use icefield_spec::{Name, Timestamp};
+use icefield_secrets::VaultError;
+use serde::{Deserialize, Serialize};
+
+use super::SecurityError;
+use crate::clock::Clock;
+use crate::vault::{Vault, seats};
+
+/// The authority and the identities that the first server makes before there is a state to store them in. They stay in
+/// a file until the state has them, so that a crash in between loses nothing.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Founding {
+    authority: Authority,
+    server: Chain,
+    admin: Name,
+    token: Secret,
+}
+
+impl Founding {
+    fn path(data: &Path) -> PathBuf {
+        data.join("founding.json")
+    }
+
+    /// Returns the path of the file with the first admin's token.
+    pub(crate) fn admin_token(data: &Path) -> PathBuf {
+        data.join("admin-token")
+    }
+
+    /// Reads what an earlier start has made and not yet stored in the state.
+    pub(crate) fn begun(data: &Path) -> Result<Option<Self>, SecurityError> {
+        let path = Self::path(data);
+        let text = match fs::read(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(SecurityError::Io { path, source }),
+        };
+        serde_json::from_slice(&text).map(Some).map_err(|error| SecurityError::Io { path, source: error.into() })
+    }
+
+    /// Creates an authority, this server's identity, and the first admin's token. All are on the disk when it returns.
+    pub(crate) fn begin(
+        data: &Path,
+        folder: &IdentityFolder,
+        name: &Name,
+        now: Timestamp,
+    ) -> Result<KeyringContent, SecurityError> {
+        // The cluster's name is not known before the first apply. The server's name does as well, because the subject is only informative.
+        let authority = Authority::create(name, now)?;
+        let key = KeyPair::generate()?;
+        let chain = authority.issue(&key.request()?, &Identity::Server(name.clone()), VALIDITY, now)?;
+        let token = UserToken::generate(authority.fingerprint())?;
+        let proof = TokenProof { id: token.id(), hash: token.hash(), authority: token.authority() };
+        let admin = Name::new("admin").map_err(|error| SecurityError::Name(error.to_string()))?;
+        let founding =
+            Self { authority, server: chain.clone(), admin, token: Secret::new(proof, Validity::default().ends(now)) };
+        let bundle = (&founding.authority).into();
+        let content = KeyringContent::new(bundle, Some(Credential::new(chain, key)?));
+        let write = |path: PathBuf, content: &[u8]| {
+            write_private(&path, content).map_err(|source| SecurityError::Io { path, source })
+        };
+        write(Self::admin_token(data), format!("{}\n", token.reveal()).as_bytes())?;
+        let text = serde_json::to_vec(&founding).map_err(io::Error::from);
+        let text = text.map_err(|source| SecurityError::Io { path: Self::path(data), source })?;
+        folder.save(&content)?;
+        write(Self::path(data), &text)?;
+        Ok(content)
+    }
+}
+
+/// The part of this server's identity that the state does not have yet.
+pub(crate) enum PendingIdentity {
+    /// The authority and the identities that the first server has made.
+    Founding(Box<Founding>),
+    /// The certificate that a restored server has issued to itself.
+    Adoption(Chain),
+}
+
+impl PendingIdentity {
+    /// Returns the next command that stores it in the state. The cluster key must be there before anything is sealed with it.
+    fn command(
+        &self,
+        state: &State,
+        vault: &Vault,
+        seats: &BTreeSet<String>,
+        at: Timestamp,
+    ) -> Result<Command, VaultError> {
+        let step = match self {
+            Self::Adoption(chain) => TrustStep::Adopt { chain: chain.clone() },
+            Self::Founding(founding) => {
+                if let Some(step) = vault.first_key(state, seats)? {
+                    return Ok(Command::Secret { at, step });
+                }
+                let key = vault.cluster_key(state)?.ok_or(VaultError::Closed)?;
+                let Founding { authority, server, admin, token } = &**founding;
+                TrustStep::Found {
+                    authority: key.seal_authority(authority)?.into(),
+                    server: server.clone(),
+                    admin: admin.clone(),
+                    token: token.clone(),
+                }
+            }
+        };
+        Ok(Command::Trust { at, step })
+    }
+}
+
+/// Stores in the state the authority that the first server has made, or the certificate that a restored server has issued to itself.
+pub(crate) async fn write_down(
+    group: Arc<Group>,
+    vault: Arc<Vault>,
+    clock: Clock,
+    data: PathBuf,
+    unwritten: PendingIdentity,
+) {
+    /// The pause between two attempts.
+    const PAUSE: Duration = Duration::from_millis(200);
+    loop {
+        if group.leader().wait_for(|leader| matches!(leader, Leader::Me(_))).await.is_err() {
+            return;
+        }
+        let command = unwritten.command(&*group.state().await, &vault, &seats(&group), clock.now());
+        let command = match command {
+            Ok(command) => command,
+            Err(error) => {
+                tracing::warn!(%error, "the cluster key cannot be used, and without it there is no authority");
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+        };
+        let is_last = matches!(command, Command::Trust { .. });
+        match group.propose(command).await {
+            Ok(Applied::Refused(reason)) if is_last && !group.state().await.trust.is_empty() => {
+                // An earlier run has stored it before it crashed.
+                tracing::debug!(%reason, "the cluster has its authority already");
+                break;
+            }
+            Ok(Applied::Refused(reason)) => tracing::debug!(%reason, "the cluster has no authority yet"),
+            Ok(_) if is_last => break,
+            Ok(_) => continue,
+            Err(error) => tracing::debug!(%error, "the cluster has no authority yet"),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    if let Err(error) = fs::remove_file(Founding::path(&data))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "{} holds the authority's key and is not needed any more; remove it", Founding::path(&data).display());
+    }
+}

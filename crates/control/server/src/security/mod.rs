@@ -1,0 +1,138 @@
+//! A server's own identity, from its creation to its renewals, and the file and the sinks of the audit log.
+
+mod audit_feed;
+mod audit_file;
+mod audit_sink;
+mod founding;
+mod own_authority;
+mod prepare;
+mod show_key;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use icefield_api::TrustRevisions;
+use icefield_client::{IdentityError, JoinError, Keyring};
+use icefield_pki::{InvalidToken, LocalToken, PkiError};
+use icefield_raft::Group;
+use icefield_secrets::VaultError;
+use tokio::sync::watch;
+
+pub(crate) use self::audit_feed::AuditFeed;
+pub(crate) use self::audit_file::write_audit;
+pub use self::audit_sink::AuditSink;
+pub(crate) use self::founding::{Founding, PendingIdentity, write_down};
+pub(crate) use self::prepare::{PreparedIdentity, prepare};
+pub(crate) use self::show_key::show_key;
+use crate::vault::seats;
+
+/// A server's kind of transport security.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Security {
+    /// Plain HTTP on a loopback address, for `dev`. Only clients with this token get access, and they may do everything.
+    Plain(LocalToken),
+    /// TLS, certificates and tokens.
+    Tls {
+        /// The join token, for a server that joins.
+        token: Option<String>,
+        /// The URL at which others reach the server; its listening address if absent.
+        advertise: Option<String>,
+    },
+}
+
+/// The reason why a server has no identity.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    /// The identity cannot be read or stored.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// A key or a certificate cannot be made.
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    /// A file cannot be read or written.
+    #[error("{path} cannot be used: {source}")]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The server's name is not valid in a certificate.
+    #[error("{0:?} cannot be a server's name; take lower-case letters, digits and dashes")]
+    Name(String),
+    /// The join token is malformed.
+    #[error("{0}; `icefield join-token create --as-server` makes one")]
+    Token(#[from] InvalidToken),
+    /// A server is to join without a join token.
+    #[error(
+        "a server joins with a token, and none was given; create one with `icefield join-token create --as-server` on the cluster, \
+         and pass it with --token"
+    )]
+    NoToken,
+    /// The server has no identity and no way to get one.
+    #[error(
+        "there is no identity in {0}, and no certificate authority to issue one: the folder is that of a cluster without \
+         certificates, or its server was never started"
+    )]
+    NoIdentity(PathBuf),
+    /// The server's identity is gone, and the other servers accept no other.
+    #[error(
+        "there is no identity in {data}, and the other servers admit only the key that was in it; remove this server \
+         (`icefield member remove {name}`), move the folder away, and join it anew"
+    )]
+    LostIdentity {
+        /// The folder.
+        data: PathBuf,
+        /// The server's name.
+        name: String,
+    },
+    /// The sealed private key of the certificate authority cannot be opened.
+    #[error(
+        "{data} has the certificate authority's private key sealed, and it cannot be opened ({source}); if other servers run, \
+         remove this one (`icefield member remove`), move the folder away, and join it anew"
+    )]
+    Sealed {
+        /// The folder.
+        data: PathBuf,
+        /// The cause.
+        #[source]
+        source: VaultError,
+    },
+    /// Several servers were told to form a new cluster together.
+    #[error("a cluster is formed by one server (--new-cluster), and the others join it")]
+    ManyFounders,
+    /// The cluster has refused the server.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The certificate in the folder names another machine.
+    #[error("{path} belongs to {found}, and this is server {name}; correct --name or --data")]
+    Other {
+        /// The folder.
+        path: PathBuf,
+        /// The identity in the certificate.
+        found: String,
+        /// The server's name.
+        name: String,
+    },
+}
+
+/// Follows the state's trust settings for this server: sends changes of the trusted authorities to `mark`, for the
+/// keeper of its identity, and updates the policy of `keyring`, so that it connects only to servers whose keys the
+/// state has. Returns when the group has ended.
+pub(crate) async fn follow_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
+    let mut changes = group.changes();
+    loop {
+        changes.borrow_and_update();
+        let (now, policy) = {
+            let state = group.state().await;
+            (state.trust.mark, state.trust.policy_of_servers(&seats(&group)))
+        };
+        mark.send_if_modified(|before| std::mem::replace(before, now) != now);
+        keyring.set_policy(policy);
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}

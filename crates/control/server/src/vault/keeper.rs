@@ -1,0 +1,309 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::ServerKeyRequest;
+use icefield_client::{Client, Http};
+use icefield_cluster::state::{Grant, KeyRecord, SecretStep};
+use icefield_cluster::{Command, State};
+use icefield_raft::{Group, Leader};
+use icefield_spec::SecretVersion;
+use icefield_secrets::{ClusterKey, PublicKey, Sealed, ServerKey, VaultError};
+
+use super::KeyFile;
+use super::authority::rewrap_authorities;
+use crate::clock::Clock;
+
+/// This server's access to the cluster key, and by that to the secrets.
+pub(crate) struct Vault {
+    /// The server's name.
+    server: String,
+    key: ServerKey,
+}
+
+/// A task of the leader for the cluster key.
+#[derive(Debug, PartialEq, Eq)]
+enum KeyTask {
+    /// Grant the key to this server.
+    Grant(String),
+    /// Replace the key, because a server that has it is gone, or has another private key now.
+    Change,
+}
+
+impl Vault {
+    /// Opens the vault of the server `server`, whose folder is `data`.
+    pub(crate) fn of(data: &Path, server: &str) -> io::Result<Self> {
+        Ok(Self { server: server.to_owned(), key: KeyFile::of(data).open()? })
+    }
+
+    /// Returns the cluster key; `None` if the cluster has none yet.
+    ///
+    /// # Errors
+    /// The cluster has a key, and it was not granted to this server.
+    pub(crate) fn cluster_key(&self, state: &State) -> Result<Option<ClusterKey>, VaultError> {
+        let Some(record) = &state.secrets.key else { return Ok(None) };
+        let grant = record.granted.get(&self.server).ok_or(VaultError::Closed)?;
+        ClusterKey::granted(&self.key, &grant.sealed).map(Some)
+    }
+
+    /// Returns the step that gives `state` its first cluster key, granted to this server only; `None` if there is a
+    /// usable one. If no server of `seats` has the current key any more, it returns such a step, too: then all secrets
+    /// are lost, and the step removes them.
+    pub(crate) fn first_key(&self, state: &State, seats: &BTreeSet<String>) -> Result<Option<SecretStep>, VaultError> {
+        let lost = |record: &KeyRecord| !record.granted.keys().any(|server| seats.contains(server));
+        if state.secrets.key.as_ref().is_some_and(|record| !lost(record)) {
+            return Ok(None);
+        }
+        let key = ClusterKey::generate()?;
+        let record = self.record(&key, [(self.server.clone(), self.key.public())])?;
+        let before = state.secrets.key.as_ref().map(|record| record.id.clone());
+        Ok(Some(SecretStep::Key {
+            before,
+            last: state.secrets.last,
+            record,
+            sealed: BTreeMap::new(),
+            authorities: BTreeMap::new(),
+        }))
+    }
+
+    fn record(
+        &self,
+        key: &ClusterKey,
+        servers: impl IntoIterator<Item = (String, PublicKey)>,
+    ) -> Result<KeyRecord, VaultError> {
+        let grant = |(server, public): (String, PublicKey)| {
+            let sealed = key.grant(&public)?;
+            Ok((server, Grant { public, sealed }))
+        };
+        let granted = servers.into_iter().map(grant).collect::<Result<_, VaultError>>()?;
+        Ok(KeyRecord { id: key.id().clone(), granted })
+    }
+
+    /// Returns the step that does what is `due`.
+    fn step(&self, state: &State, seats: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
+        let Some(key) = self.cluster_key(state)? else { return Ok(None) };
+        let secrets = &state.secrets;
+        match due {
+            KeyTask::Grant(server) => {
+                let Some(public) = secrets.servers.get(&server).cloned() else { return Ok(None) };
+                let sealed = key.grant(&public)?;
+                Ok(Some(SecretStep::Grant { server, key: key.id().clone(), grant: Grant { public, sealed } }))
+            }
+            KeyTask::Change => {
+                let next = ClusterKey::generate()?;
+                let members = secrets.servers.iter().filter(|(server, _)| seats.contains(*server));
+                let record = self.record(&next, members.map(|(server, public)| (server.clone(), public.clone())))?;
+                let mut sealed: BTreeMap<SecretVersion, Sealed> = BTreeMap::new();
+                for (id, record) in &secrets.records {
+                    for (number, version) in &record.versions {
+                        sealed.insert(*number, key.rewrap(&id.to_string(), &version.sealed, &next)?);
+                    }
+                }
+                let before = Some(key.id().clone());
+                let authorities = rewrap_authorities(&key, state, &next)?;
+                Ok(Some(SecretStep::Key { before, last: secrets.last, record, sealed, authorities }))
+            }
+        }
+    }
+}
+
+/// Returns the leader's next task for the cluster key, if there is one. `seats` are the names of the group's servers.
+fn due(state: &State, seats: &BTreeSet<String>) -> Option<KeyTask> {
+    let record = state.secrets.key.as_ref()?;
+    let servers = &state.secrets.servers;
+    let is_good = |(server, grant): (&String, &Grant)| {
+        seats.contains(server) && servers.get(server).is_none_or(|public| *public == grant.public)
+    };
+    if !record.granted.iter().all(is_good) {
+        return Some(KeyTask::Change);
+    }
+    let waits = servers.keys().find(|server| seats.contains(*server) && !record.granted.contains_key(*server));
+    waits.map(|server| KeyTask::Grant(server.clone()))
+}
+
+/// Ensures, for as long as the future is awaited, that this server has the cluster key. While this server leads, it
+/// also ensures that every other server of the group has the key and nobody else does.
+pub(crate) async fn keep(group: Arc<Group>, vault: Arc<Vault>, http: Http, clock: Clock) {
+    /// The pause after each round: changes within it are handled together.
+    const APART: Duration = Duration::from_millis(200);
+    let mut changes = group.changes();
+    loop {
+        changes.borrow_and_update();
+        let acted = act(&group, &vault, &http, clock).await;
+        if let Err(error) = &acted {
+            tracing::debug!(error, "the cluster key is not up to date yet");
+        }
+        tokio::time::sleep(APART).await;
+        // The group's members can change without a change of the state, so it also looks at them at intervals.
+        let pause = if acted == Ok(true) { Duration::ZERO } else { APART * 5 };
+        if let Ok(Err(_)) = tokio::time::timeout(pause, changes.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Does what is due now. Returns true if it did anything.
+async fn act(group: &Group, vault: &Vault, http: &Http, clock: Clock) -> Result<bool, String> {
+    let leader = group.leader().borrow().clone();
+    let (step, public) = {
+        let state = group.state().await;
+        if state.secrets.key.is_none() {
+            return Ok(false);
+        }
+        let known = state.secrets.servers.get(&vault.server) == Some(&vault.key.public());
+        let public = (!known).then(|| vault.key.public());
+        let seats = seats(group);
+        let due = due(&state, &seats).filter(|_| matches!(leader, Leader::Me(_)) && public.is_none());
+        let step = due.map(|due| vault.step(&state, &seats, due)).transpose().map_err(|error| error.to_string())?;
+        (step.flatten(), public)
+    };
+    match (public, step, leader) {
+        (Some(public), _, Leader::Me(_)) => {
+            let step = SecretStep::Public { server: vault.server.clone(), public };
+            propose(group, clock, step).await
+        }
+        (Some(public), _, Leader::Other(leader)) => {
+            let client = Client::over(http.clone(), [leader.api]);
+            let registered = client.server_key(&vault.server, &ServerKeyRequest { public: public.to_string() }).await;
+            registered.map(|_| true).map_err(|error| error.to_string())
+        }
+        (None, Some(step), _) => propose(group, clock, step).await,
+        (Some(_), _, Leader::Nobody) | (None, None, _) => Ok(false),
+    }
+}
+
+async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, String> {
+    let applied = group.propose(Command::Secret { at: clock.now(), step }).await;
+    applied.map(|_| true).map_err(|error| error.to_string())
+}
+
+/// Returns the names of the group's servers.
+pub(crate) fn seats(group: &Group) -> BTreeSet<String> {
+    group.seats().into_iter().map(|seat| seat.member.name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::{StateVersion, TrustRevisions};
+    use icefield_cluster::state::{SecretId, Trust};
+    use icefield_pki::Authority;
+    use icefield_spec::{Revision, Timestamp};
+
+    use super::*;
+
+    fn vault(server: &str) -> Vault {
+        Vault { server: server.to_owned(), key: ServerKey::generate() }
+    }
+
+    fn names(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    /// Applies a step that must succeed.
+    fn done(state: &mut State, step: SecretStep) {
+        let applied = state.apply(state.version.next(), Command::Secret { at: Timestamp::from_millis(1), step });
+        assert!(matches!(applied, icefield_cluster::Applied::Done(_)), "{applied:?}");
+    }
+
+    #[test]
+    fn who_joins_is_granted_the_key_and_who_leaves_changes_it() {
+        let (one, two) = (vault("s1"), vault("s2"));
+        let mut state = State::default();
+        let both = names(&["s1", "s2"]);
+        let first = one.first_key(&state, &both).unwrap().unwrap();
+        done(&mut state, first);
+        assert_eq!(one.first_key(&state, &both), Ok(None), "there is one");
+        let key = one.cluster_key(&state).unwrap().unwrap();
+        let id: SecretId = "db".parse().unwrap();
+        let sealed = key.seal("db", &b"hunter2".to_vec().into()).unwrap();
+        done(&mut state, SecretStep::Set { id, sealed, by: "anna".into() });
+        assert_eq!(due(&state, &both), None, "s2 has not made its key known");
+        assert!(two.cluster_key(&state).is_err());
+
+        done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
+        let grant = due(&state, &both).unwrap();
+        assert_eq!(grant, KeyTask::Grant("s2".into()));
+        let grant = one.step(&state, &both, grant).unwrap().unwrap();
+        done(&mut state, grant);
+        assert_eq!(two.cluster_key(&state).unwrap().unwrap().id(), key.id());
+        assert_eq!(due(&state, &both), None);
+
+        let left = names(&["s2"]);
+        assert_eq!(due(&state, &left), Some(KeyTask::Change));
+        let change = two.step(&state, &left, KeyTask::Change).unwrap().unwrap();
+        done(&mut state, change);
+        assert_eq!(due(&state, &left), None);
+        assert!(one.cluster_key(&state).is_err(), "the one that left has the new key not");
+        let next = two.cluster_key(&state).unwrap().unwrap();
+        assert_ne!(next.id(), key.id());
+        let (_, version) = state.secrets.version(SecretVersion::new(1)).unwrap();
+        assert_eq!(next.open("db", &version.sealed).unwrap().reveal(), b"hunter2");
+        assert!(key.open("db", &version.sealed).is_err());
+    }
+
+    #[test]
+    fn a_server_with_another_key_of_its_own_changes_it_too() {
+        let (one, two, again) = (vault("s1"), vault("s2"), vault("s2"));
+        let mut state = State::default();
+        let both = names(&["s1", "s2"]);
+        let first = one.first_key(&state, &both).unwrap().unwrap();
+        done(&mut state, first);
+        done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
+        let grant = one.step(&state, &both, KeyTask::Grant("s2".into())).unwrap().unwrap();
+        done(&mut state, grant);
+        done(&mut state, SecretStep::Public { server: "s2".into(), public: again.key.public() });
+        assert_eq!(due(&state, &both), Some(KeyTask::Change));
+        let change = one.step(&state, &both, KeyTask::Change).unwrap().unwrap();
+        done(&mut state, change);
+        assert!(two.cluster_key(&state).is_err() && again.cluster_key(&state).is_ok());
+    }
+
+    #[test]
+    fn a_key_that_nobody_has_any_more_is_given_up() {
+        let (gone, new) = (vault("s1"), vault("s2"));
+        let mut state = State::default();
+        let first = gone.first_key(&state, &names(&["s1"])).unwrap().unwrap();
+        done(&mut state, first);
+        let key = gone.cluster_key(&state).unwrap().unwrap();
+        let sealed = key.seal("db", &b"x".to_vec().into()).unwrap();
+        done(&mut state, SecretStep::Set { id: "db".parse().unwrap(), sealed, by: String::new() });
+        let next = new.first_key(&state, &names(&["s2"])).unwrap().unwrap();
+        done(&mut state, next);
+        assert!(state.secrets.records.is_empty() && state.secrets.last.get() == 1);
+        assert!(new.cluster_key(&state).unwrap().is_some());
+    }
+
+    #[test]
+    fn the_ca_key_is_resealed_when_the_cluster_key_changes() {
+        let (one, two) = (vault("s1"), vault("s2"));
+        let (mut state, both) = (State::default(), names(&["s1", "s2"]));
+        let name = icefield_spec::Name::new("s1").unwrap();
+        let authority = Authority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
+        let first = one.first_key(&state, &both).unwrap().unwrap();
+        done(&mut state, first);
+        let record = one.cluster_key(&state).unwrap().unwrap().seal_authority(&authority).unwrap();
+        let mark = TrustRevisions { bundle: Revision::of(""), signer: authority.fingerprint(), revoked: None };
+        state.trust = Arc::new(Trust { authorities: vec![record], mark: Some(mark), ..Trust::default() });
+        done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
+        let grant = one.step(&state, &both, KeyTask::Grant("s2".into())).unwrap().unwrap();
+        done(&mut state, grant);
+        assert!(!serde_json::to_string(&state).unwrap().contains("PRIVATE KEY"));
+        for vault in [&one, &two] {
+            assert_eq!(vault.signer(&state).unwrap().as_ref(), Some(&authority));
+        }
+        let change = two.step(&state, &names(&["s2"]), KeyTask::Change).unwrap().unwrap();
+        let SecretStep::Key { before, last, record, sealed, .. } = change.clone() else { panic!() };
+        let without = SecretStep::Key { before, last, record, sealed, authorities: BTreeMap::new() };
+        let refused =
+            state.apply(StateVersion::new(99), Command::Secret { at: Timestamp::from_millis(1), step: without });
+        assert!(
+            matches!(refused, icefield_cluster::Applied::Refused(_)),
+            "the authority's key would be lost: {refused:?}"
+        );
+        done(&mut state, change);
+        assert_eq!(two.signer(&state).unwrap(), Some(authority));
+        assert_eq!(one.signer(&state), Err(VaultError::Closed));
+    }
+}

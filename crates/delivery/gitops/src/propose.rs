@@ -1,0 +1,271 @@
+//! Declarations for repositories that have none.
+
+use icefield_compose::compose::{ProjectEntry, ProjectFiles};
+use icefield_spec::{Name, PushPolicy, RepositoryName};
+
+use crate::PushError;
+
+/// A declaration for a repository without one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Proposal {
+    /// The repository is a flake with NixOS configurations; see [`flake_machine`].
+    Flake,
+    /// The repository is an application.
+    Application {
+        /// The file that shows what kind it is.
+        found: &'static str,
+        /// The text of `icefield.star`.
+        declaration: String,
+    },
+}
+
+const COMPOSE: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+
+/// The files that applications start with, each with its command.
+const PROGRAMS: [(&str, &str); 7] = [
+    ("manage.py", "python3 manage.py runserver --noreload $ICEFIELD_ADDRESS:$PORT"),
+    ("app.py", "python3 app.py"),
+    ("main.py", "python3 main.py"),
+    ("server.py", "python3 server.py"),
+    ("server.js", "node server.js"),
+    ("index.js", "node index.js"),
+    ("app.js", "node app.js"),
+];
+
+/// The folders with the pages of a static site, each with its first page.
+const SITES: [(&str, &str); 4] =
+    [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
+
+/// Proposes a declaration for the files of a repository. Its team becomes the name of its cluster under `icefield dev`.
+///
+/// # Errors
+/// Nothing in it says how it runs, or its Compose file or Procfile cannot be read.
+pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<Proposal, PushError> {
+    let name = &repository.team;
+    let setup = Setup::of(repository, files);
+    let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
+    let read =
+        |path: &str| files.read(path).ok_or_else(|| PushError::refused(format!("{path} is no text of at most 1 MiB")));
+    let application = |found, services: String| {
+        Ok(Proposal::Application { found, declaration: format!("cluster({})\n\n{services}", quote(name.as_str())) })
+    };
+    if let Some(found) = COMPOSE.into_iter().find(|file| has(file)) {
+        let converted = icefield_compose::compose::convert(&read(found)?, name.as_str(), Some(name.as_str()), files);
+        let converted = converted.map_err(|error| PushError::refused(format!("{found} cannot be read: {error}")))?;
+        return Ok(Proposal::Application { found, declaration: converted.declaration });
+    }
+    if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
+        return application(found, container(&setup.name("web"), &read(found)?));
+    }
+    if has("Procfile") {
+        return application("Procfile", procfile(&read("Procfile")?, &setup)?);
+    }
+    if files.read("flake.nix").is_some_and(|flake| flake.contains("nixosConfigurations")) {
+        return Ok(Proposal::Flake);
+    }
+    if package_json(files).is_some_and(|package| package["scripts"]["start"].is_string()) {
+        return application("package.json", setup.service("web", "npm start", ""));
+    }
+    // Scripts beside a first page are that page's.
+    let is_site = has("index.html") && !has("package.json");
+    if let Some((found, command)) =
+        PROGRAMS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
+    {
+        let (command, server) = python_server(found, files).unwrap_or_else(|| (command.into(), None));
+        return application(found, setup.with_python_library(server).service("web", &command, ""));
+    }
+    match SITES.into_iter().find(|(file, _)| has(file)) {
+        Some((found, folder)) => application(found, site(&setup.name("web"), folder)),
+        None => Err(PushError::refused(
+            "nothing says how this runs\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
+             nixosConfigurations, a package.json with a start script, app.py or index.html",
+        )),
+    }
+}
+
+/// Returns the declaration that runs the NixOS configuration `configuration` of a repository's flake as the service `name`.
+pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> String {
+    let entries = |value: &dyn Fn(u16) -> String| {
+        let entries =
+            policy.vm_ports.iter().map(|(name, number)| format!("{}: {}", quote(name.as_str()), value(*number)));
+        entries.collect::<Vec<_>>().join(", ")
+    };
+    let volumes = policy.vm_disk.map(|size| format!("\"data\": \"{size}\"")).unwrap_or_default();
+    format!(
+        "service({},\n    run = microvm(nixpkgs = {}, publish = {{{}}}),\n    \
+         ports = {{{}}}, cpu = \"{}\", memory = \"{}\", volumes = {{{volumes}}},\n)\n",
+        quote(name.as_str()),
+        quote(&format!(".#\"{configuration}\"")),
+        entries(&|number| number.to_string()),
+        entries(&|_| "dynamic()".into()),
+        policy.vm_cpu,
+        policy.vm_memory,
+    )
+}
+
+/// Returns a text as a literal of Starlark.
+fn quote(text: &str) -> String {
+    let plain: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
+    format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {
+    serde_json::from_str(&files.read("package.json")?).ok()
+}
+
+/// Returns the command for a Python application that needs a server around it, and that server if it must be installed.
+fn python_server(file: &str, files: &dyn ProjectFiles) -> Option<(String, Option<&'static str>)> {
+    let (module, text) = (file.strip_suffix(".py")?, files.read(file)?);
+    // Returns the variable of the first line like `app = Flask(`, and true if that is at the top level.
+    let variable = |class: &str| {
+        text.lines().find_map(|line| {
+            let (name, value) = line.split_once('=')?;
+            let called = value.split_once('(')?.0.trim();
+            let name = name.split(':').next()?.trim();
+            let is_name =
+                !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+            (is_name && called.rsplit('.').next() == Some(class)).then(|| (name, line.starts_with(name)))
+        })
+    };
+    let command = |text: String, server| Some((text, Some(server)));
+    let uvicorn = "uvicorn --host $ICEFIELD_ADDRESS --port $PORT";
+    let gunicorn = "gunicorn --bind $ICEFIELD_ADDRESS:$PORT";
+    match (variable("FastAPI"), variable("Flask")) {
+        (Some((name, true)), _) => command(format!("python3 -m {uvicorn} {module}:{name}"), "uvicorn"),
+        (Some(_), _) => command(format!("python3 -m {uvicorn} --factory {module}:create_app"), "uvicorn"),
+        // Without requirements, the node's own Flask is used, and its node may have no other server.
+        (_, Some(_)) if !has_requirements(files) => {
+            Some((format!("python3 -m flask --app {module} run --host $ICEFIELD_ADDRESS --port $PORT"), None))
+        }
+        (_, Some((name, true))) => command(format!("{gunicorn} {module}:{name}"), "gunicorn"),
+        (_, Some(_)) => command(format!("{gunicorn} '{module}:create_app()'"), "gunicorn"),
+        (None, None) => None,
+    }
+}
+
+fn has_requirements(files: &dyn ProjectFiles) -> bool {
+    let is_requirement = |line: &str| !line.trim().is_empty() && !line.starts_with('#');
+    files.read("requirements.txt").is_some_and(|text| text.lines().any(is_requirement))
+}
+
+fn container(name: &str, dockerfile: &str) -> String {
+    let exposed = |line: &str| {
+        let mut words = line.split_whitespace();
+        words.next().filter(|word| word.eq_ignore_ascii_case("EXPOSE"))?;
+        words.next()?.trim_end_matches("/tcp").parse::<u16>().ok()
+    };
+    let port = dockerfile.lines().rev().find_map(exposed).unwrap_or(8080);
+    format!(
+        "service({name},\n    run = container(dockerfile(\".\"), publish = {{\"http\": {port}}}),\n    \
+         ports = {{\"http\": dynamic()}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",\n)\n"
+    )
+}
+
+fn site(name: &str, folder: &str) -> String {
+    format!(
+        "service({name},\n    \
+         run = exec([\"python3\", \"-m\", \"http.server\", \"--bind\", \"$ICEFIELD_ADDRESS\", \"$PORT_HTTP\"],\n        \
+         package = folder({}, exclude = [\".env*\"])),\n    \
+         ports = {{\"http\": dynamic()}}, health = http(\"/\", port = \"http\"),\n)\n",
+        quote(folder)
+    )
+}
+
+fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let process = |line: &str| {
+        let (name, command) = line.split_once(':')?;
+        Some((Name::new(&name.trim().to_ascii_lowercase().replace('_', "-")).ok()?, command.trim().to_owned()))
+    };
+    let unreadable = || PushError::refused("each line of a Procfile is like `web: python3 app.py`");
+    let processes: Vec<(Name, String)> = lines.map(process).collect::<Option<_>>().ok_or_else(unreadable)?;
+    let has_release = processes.iter().any(|(name, _)| *name == "release");
+    let release = setup.name("release");
+    let after = if has_release { format!(" after = [job({release})],") } else { String::new() };
+    let declare = |(name, command): &(Name, String)| match name.as_str() {
+        "release" => format!("job({release},\n{}\n)\n", setup.run(command)),
+        name => setup.service(name, command, &after),
+    };
+    Some(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))
+        .filter(|text| !text.is_empty())
+        .ok_or_else(unreadable)
+}
+
+/// The parts that all processes of an application share.
+struct Setup<'a> {
+    /// The name of a team's further repository.
+    prefix: Option<&'a Name>,
+    /// The commands that install the libraries when a replica starts.
+    steps: Vec<String>,
+}
+
+const PIP: &str = "pip install -q -r requirements.txt";
+
+impl<'a> Setup<'a> {
+    fn of(repository: &'a RepositoryName, files: &dyn ProjectFiles) -> Self {
+        let mut steps = Vec::new();
+        if has_requirements(files) {
+            steps.extend(["python3 -m venv .venv", ". .venv/bin/activate", PIP]);
+        }
+        if let Some(package) = package_json(files) {
+            if ["dependencies", "devDependencies"]
+                .iter()
+                .any(|kind| package[kind].as_object().is_some_and(|all| !all.is_empty()))
+            {
+                steps.push(if files.kind("package-lock.json") == ProjectEntry::File {
+                    "npm ci"
+                } else {
+                    "npm install"
+                });
+            }
+            if package["scripts"]["build"].is_string() {
+                steps.push("npm run build");
+            }
+        }
+        Self { prefix: repository.name.as_ref(), steps: steps.into_iter().map(String::from).collect() }
+    }
+
+    /// Installs a further library together with those of `requirements.txt`.
+    fn with_python_library(mut self, library: Option<&str>) -> Self {
+        if let Some((step, library)) = self.steps.iter_mut().find(|step| *step == PIP).zip(library) {
+            *step = format!("{PIP} {library}");
+        }
+        self
+    }
+
+    /// Returns the name of a process as a literal. The repositories of a team share a namespace, so only one can have `web`.
+    fn name(&self, process: &str) -> String {
+        match (self.prefix, process) {
+            (None, process) => quote(process),
+            (Some(prefix), "web") => quote(prefix.as_str()),
+            (Some(prefix), process) => quote(&format!("{prefix}-{process}")),
+        }
+    }
+
+    /// Returns the arguments of a service or job that runs a line of the shell.
+    fn run(&self, command: &str) -> String {
+        // A package is read-only, so libraries are installed into a copy.
+        let copy = ["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."].into_iter().filter(|_| !self.steps.is_empty());
+        let script =
+            copy.chain(self.steps.iter().map(String::as_str)).chain([command]).collect::<Vec<_>>().join(" && ");
+        let workdir = if self.steps.is_empty() { "" } else { " process = process(workdir = \".\")," };
+        let script = quote(&script.replace('$', "$$"));
+        format!(
+            "    run = exec([\"sh\", \"-c\", {script}],\n        package = folder(\".\")),\n    memory = \"512MiB\",{workdir}"
+        )
+    }
+
+    /// Returns a service. That with the name `web` gets a port.
+    fn service(&self, name: &str, command: &str, more: &str) -> String {
+        let grace = if self.steps.is_empty() { "" } else { ", grace = \"5m\"" };
+        let rest = match name {
+            "web" => format!(
+                "\n    # The program must listen on $PORT.\n    \
+                 ports = {{\"http\": dynamic()}}, health = tcp(\"http\"{grace}),\n    \
+                 env = {{\"PORT\": \"$PORT_HTTP\", \"PYTHONUNBUFFERED\": \"1\"}},"
+            ),
+            _ => "\n    env = {\"PYTHONUNBUFFERED\": \"1\"},".to_owned(),
+        };
+        format!("service({},\n{}{more}{rest}\n)\n", self.name(name), self.run(command))
+    }
+}

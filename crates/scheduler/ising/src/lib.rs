@@ -1,0 +1,39 @@
+//! Quantum-inspired solvers: placement as an Ising model.
+//!
+//! An [`Ising`] model, written directly or as a [`Qubo`], has an energy for each setting of its spins. A [`Sampler`]
+//! looks for settings of low energy: [`SimulatedBifurcation`] or [`SpinAnnealing`].
+//!
+//! The solver [`Bifurcation`] improves a layout by large neighbourhood search (Shaw 1998), in [`Rounds`]:
+//!
+//! 1. `neighbourhood` draws a few nodes and some of their replicas. All other replicas stay where they are.
+//! 2. `encoding` writes the choice of a node for each of these replicas as a QUBO.
+//! 3. The sampler returns a few settings.
+//! 4. `repair` turns each setting into moves that the rules admit.
+//! 5. `rounds` keeps the best of them, unless it is worse than the layout before.
+//!
+//! The first and the fourth step never look at a cost, so the choice of good moves is the sampler's. [`Control`] runs
+//! the same rounds with random settings, to measure how much a sampler adds.
+//!
+//! Like `icefield-optimizer`, the crate knows only numbers: no names, no clock, no I/O.
+
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
+
+mod bifurcation;
+mod encoding;
+mod model;
+mod neighbourhood;
+mod qubo;
+mod repair;
+mod rounds;
+mod sampler;
+mod solvers;
+mod spin_annealing;
+
+pub use bifurcation::{Dynamics, SimulatedBifurcation};
+pub use model::{Coupling, InvalidModel, Ising};
+pub use neighbourhood::Extent;
+pub use qubo::Qubo;
+pub use rounds::Rounds;
+pub use sampler::{Sampler, Spins};
+pub use solvers::{Bifurcation, Control};
+pub use spin_annealing::SpinAnnealing;

@@ -1,0 +1,357 @@
+//! The engine keeps all facts as numbers (`world`) and decides in a working copy of the placement (`state`).
+//!
+//! A decision has these steps:
+//!
+//! 1. `settle` removes the replicas that break a hard rule on their node.
+//! 2. `place` places the unplaced replicas, group by group. `preempt` evicts replicas of lower priority for them.
+//! 3. `fit` looks for room by moving other replicas. `backtrack` tries all combinations, if there are few enough.
+//! 4. `improve` searches for a better layout, if the caller asks for that.
+//! 5. `report` returns the changes with their reasons. `obstacles` finds the rules that exclude a replica.
+//!
+//! After that, the working copy returns to the real placement, until the caller reports that the changes were made.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use icefield_optimizer::{Annealing, Solver};
+use icefield_spec::{Amount, Bytes, Cpu, Name, Quota, ReplicaIndex, ServiceName, Size};
+
+use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
+
+mod agenda;
+mod backtrack;
+mod branch;
+mod change_log;
+mod column;
+mod compile;
+mod daemon;
+mod departure;
+mod explain;
+mod feed;
+mod fewest;
+mod fit;
+mod gang;
+mod group;
+mod id;
+mod id_map;
+mod improve;
+mod ladder;
+mod lower;
+mod node;
+mod obstacles;
+mod place;
+mod port_set;
+mod preempt;
+mod queue;
+mod report;
+mod resource;
+mod service;
+mod settle;
+mod side;
+mod state;
+mod tally;
+mod urgency;
+mod used;
+mod world;
+
+pub(crate) use column::Column;
+use departure::Departures;
+pub(crate) use group::Group;
+pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
+pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
+use resource::Resources;
+pub(crate) use side::Side;
+pub(crate) use state::State;
+pub(crate) use world::World;
+
+/// The most attempts to find room by moving placed replicas.
+const ROUNDS: usize = 4;
+
+/// Converts free amounts, which may be negative, into a size.
+fn room(free: impl Fn(ResourceId) -> i128) -> Size {
+    let amount = |resource| u64::try_from(free(resource)).unwrap_or(0);
+    Size { cpu: Cpu::from_millis(amount(ResourceId::CPU)), memory: Bytes::new(amount(ResourceId::MEMORY)) }
+}
+
+/// Decides where replicas run.
+///
+/// A running replica is moved only if it breaks a hard rule on its node, and not just because another node is better. An
+/// unplaced replica goes to the node with the most points among those that every hard rule admits. Among nodes with
+/// equal points, the first by name wins.
+///
+/// The engine indexes what it is fed, so that a small change costs little even in a large fleet. Its answers depend
+/// only on what it was fed, not on the order of feeding or on earlier answers.
+#[derive(Debug, Default)]
+pub struct Engine {
+    hosts: BTreeMap<Name, Arc<Host>>,
+    services: BTreeMap<ServiceName, Vec<Arc<Demand>>>,
+    current: Placement,
+    quotas: BTreeMap<Name, Quota>,
+    objective: Objective,
+    /// Placed replicas that no demand asks for.
+    unwanted: BTreeSet<ReplicaId>,
+    /// The facts above as numbers. Built on first use, and dropped when a change would give the numbers another meaning.
+    state: Option<State>,
+}
+
+impl Engine {
+    /// Creates an engine without nodes and services.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a node or updates its facts.
+    pub fn set_host(&mut self, host: Host) {
+        let name = host.name.clone();
+        let host = Arc::new(host);
+        if let Some(state) = &mut self.state {
+            let resources = &state.world.resources;
+            if resources.includes(&host.resources) && resources.includes(&host.reserve.resources) {
+                state.set_host(&name, Some(Arc::clone(&host)), &self.current);
+            } else {
+                self.state = None;
+            }
+        }
+        self.hosts.insert(name, host);
+    }
+
+    /// Removes a node. The replicas on it become unplaced.
+    pub fn remove_host(&mut self, name: &Name) {
+        if self.hosts.remove(name).is_some()
+            && let Some(state) = &mut self.state
+        {
+            state.set_host(name, None, &self.current);
+        }
+    }
+
+    /// Sets all demands of a service. An empty `demands` removes the service.
+    ///
+    /// If two demands ask for the same index, the first one gets it.
+    pub fn set_service(&mut self, service: ServiceName, demands: Vec<Demand>) {
+        let demands: Vec<Arc<Demand>> = demands.into_iter().map(Arc::new).collect();
+        if let Some(state) = &mut self.state {
+            if demands.iter().all(|demand| state.world.resources.includes(&demand.resources)) {
+                state.set_service(&service, demands.clone(), &self.current);
+                self.unwanted.retain(|id| id.service != service);
+                let replicas = state.world.find_service(&service).map(|id| state.world.service(id));
+                let wanted = |index: ReplicaIndex| replicas.is_some_and(|known| known.replica(index).is_some());
+                let left = self.current.service(service.as_str()).filter(|(index, _)| !wanted(*index));
+                self.unwanted.extend(left.map(|(index, _)| ReplicaId::new(service.clone(), index)));
+            } else {
+                self.state = None;
+            }
+        }
+        if demands.is_empty() {
+            self.services.remove(&service);
+        } else {
+            self.services.insert(service, demands);
+        }
+    }
+
+    /// Sets the limits on what a namespace's replicas may need together. `None` removes the limits.
+    pub fn set_quota(&mut self, namespace: Name, quota: Option<Quota>) {
+        let before = match quota.clone() {
+            Some(quota) => self.quotas.insert(namespace, quota),
+            None => self.quotas.remove(&namespace),
+        };
+        if before != quota {
+            self.state = None;
+        }
+    }
+
+    /// Sets the goals for the whole placement.
+    pub fn set_objective(&mut self, objective: Objective) {
+        if self.objective != objective {
+            self.objective = objective;
+            self.state = None;
+        }
+    }
+
+    /// Sets the current place of `replica`; `None` if it is unplaced.
+    pub fn set_replica(&mut self, replica: ReplicaId, assignment: Option<Assignment>) {
+        let is_placed = assignment.is_some();
+        match assignment {
+            Some(assignment) => self.current.insert(replica.clone(), assignment),
+            None => self.current.remove(&replica),
+        };
+        let Some(state) = &mut self.state else { return };
+        state.set_replica(&replica.service, replica.index, &self.current);
+        if is_placed && !state.is_wanted(&replica) {
+            self.unwanted.insert(replica);
+        } else {
+            self.unwanted.remove(&replica);
+        }
+    }
+
+    /// Records that `changes` were carried out.
+    pub fn accept(&mut self, changes: &[Change]) {
+        for change in changes {
+            let to = match &change.kind {
+                ChangeKind::Place { to } | ChangeKind::Move { to, .. } | ChangeKind::Replace { to } => Some(to.clone()),
+                ChangeKind::Remove { .. } => None,
+            };
+            self.set_replica(change.replica.clone(), to);
+        }
+    }
+
+    /// Sets the current places of all replicas.
+    pub fn set_placement(&mut self, placement: &Placement) {
+        self.current = placement.clone();
+        self.state = None;
+    }
+
+    /// Returns the changes that meet every demand as well as possible.
+    pub fn solve(&mut self) -> Solution {
+        self.with_decision(|state, current, unwanted, departures| report::report(state, current, unwanted, departures))
+    }
+
+    /// Returns the CPU and the memory that replicas on `node` can still get, without its reserve.
+    pub fn room_on(&mut self, node: &Name) -> Size {
+        let state = self.built();
+        let Some(node) = state.world.find_node(node) else { return Size::default() };
+        room(|resource| {
+            let reserve = if state.world.is_soft(resource) { state.world.reserve(node)[resource.at()] } else { 0 };
+            i128::from(state.free(node)[resource.at()]) - i128::from(reserve)
+        })
+    }
+
+    /// Returns the namespace whose quota `namespace` counts towards, and the CPU and the memory that are left of it. Returns `None`
+    /// without a quota.
+    pub fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+        let state = self.built();
+        let quota = state.world.find_quota(namespace)?;
+        let limits = &state.world.quotas[quota.at()];
+        let left = |resource: ResourceId| {
+            let most = limits.amounts[resource.at()].unwrap_or(i64::MAX);
+            i128::from(most) - state.used(quota).amounts[resource.at()]
+        };
+        Some((limits.namespace.clone(), room(left)))
+    }
+
+    fn built(&mut self) -> &State {
+        let state = self.state.take().unwrap_or_else(|| self.build());
+        self.state.insert(state)
+    }
+
+    /// Searches for a better placement than that of [`Self::solve`], for as long as `effort` allows, and passes each
+    /// new best one to `progress`. Replicas that could stay may move, if that gains more than it costs.
+    pub fn improve(&mut self, effort: &Effort<'_>, progress: &mut dyn FnMut(&Progress)) -> Improvement {
+        self.improve_and_report(&[&Annealing], effort, progress)
+    }
+
+    /// Does the same as [`Self::improve`] with several solvers side by side, and takes the best valid placement; of
+    /// equal ones, that of the earlier solver.
+    ///
+    /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is
+    /// refused if it breaks a rule or does not have the cost that its solver claims.
+    pub fn improve_with(&mut self, solvers: &[&dyn Solver], effort: &Effort<'_>) -> Improvement {
+        self.improve_and_report(solvers, effort, &mut |_| ())
+    }
+
+    /// Returns the problem that [`Self::improve_with`] gives its solvers, and the layout that they start from. The numbering of
+    /// nodes and replicas depends only on their names. Returns `None` if the costs overflow 64 bits.
+    pub fn search_problem(&mut self) -> Option<(icefield_optimizer::Problem, Vec<Option<u32>>)> {
+        let lowered = self.with_decision(|state, _, _, _| lower::lower(state, lower::Purpose::Improve))?;
+        Some((lowered.problem, lowered.layout))
+    }
+
+    fn improve_and_report(
+        &mut self,
+        solvers: &[&dyn Solver],
+        effort: &Effort<'_>,
+        progress: &mut dyn FnMut(&Progress),
+    ) -> Improvement {
+        self.with_decision(|state, current, unwanted, departures| {
+            let improve::Gain { before, after, steps, results, winner } =
+                improve::improve(state, solvers, effort, departures, progress);
+            settle::keep_ports(state, current);
+            let Solution { changes, unplaced } = report::report(state, current, unwanted, departures);
+            Improvement { changes, unplaced, before, after, steps, results, winner }
+        })
+    }
+
+    /// Explains where `replica` is, or would be after [`Self::solve`], and why. Returns `None` if no demand asks for it.
+    pub fn explain(&mut self, replica: &ReplicaId) -> Option<Explanation> {
+        self.with_decision(|state, _, _, _| {
+            let service = state.world.find_service(&replica.service)?;
+            explain::explain(state, ReplicaKey { service, index: replica.index })
+        })
+    }
+
+    /// Explains every wanted replica of `service`, ordered by index, like [`Self::explain`] but with a single decision.
+    pub fn explain_service(&mut self, service: &ServiceName) -> Vec<Explanation> {
+        self.with_decision(|state, _, _, _| {
+            let Some(service) = state.world.find_service(service) else { return Vec::new() };
+            let indexes: Vec<ReplicaIndex> =
+                state.world.service(service).replicas.iter().map(|replica| replica.index).collect();
+            let keys = indexes.into_iter().map(|index| ReplicaKey { service, index });
+            keys.filter_map(|key| explain::explain(state, key)).collect()
+        })
+    }
+
+    /// Returns the other nodes that `replica` could move to without breaking a rule or giving up a wish. The move may cost less than one
+    /// point, so the layout does not count. It makes no decision, so the placement must need no changes.
+    pub fn equally_good_nodes(&mut self, replica: &ReplicaId) -> Vec<Name> {
+        let mut state = self.state.take().unwrap_or_else(|| self.build());
+        state.begin();
+        let key =
+            state.world.find_service(&replica.service).map(|service| ReplicaKey { service, index: replica.index });
+        let nodes = key.and_then(|key| explain::equally_good(&mut state, key));
+        state.undo();
+        self.state = Some(state);
+        nodes.unwrap_or_default()
+    }
+
+    /// Makes a whole decision, calls `read` with the resulting state, and then undoes the decision.
+    fn with_decision<T>(
+        &mut self,
+        read: impl FnOnce(&mut State, &Placement, &BTreeSet<ReplicaId>, &mut Departures) -> T,
+    ) -> T {
+        let mut state = self.state.take().unwrap_or_else(|| self.build());
+        let mut departures = Departures::new();
+        state.begin();
+        settle::settle(&mut state, &self.current, &mut departures);
+        place::place(&mut state, &mut departures);
+        for _ in 0..ROUNDS {
+            if !fit::fit(&mut state, &mut departures) {
+                break;
+            }
+            // The moves may have made room for more replicas.
+            place::place(&mut state, &mut departures);
+        }
+        settle::keep_ports(&mut state, &self.current);
+        let nothing_left = departures.is_empty();
+        let result = read(&mut state, &self.current, &self.unwanted, &mut departures);
+        state.undo();
+        if nothing_left {
+            // No replica had to leave its node, so no node breaks a rule.
+            state.agenda.nodes.clear();
+            // A replica may have a service that it must be near only through the decision that was just undone.
+            let services = std::mem::take(&mut state.agenda.services);
+            state.agenda.services =
+                services.into_iter().filter(|service| state.any_lacks_neighbour(*service)).collect();
+        }
+        self.state = Some(state);
+        result
+    }
+
+    /// Builds the state from all known facts.
+    fn build(&mut self) -> State {
+        let amounts = self.hosts.values().map(|host| &host.reserve.resources);
+        let quotas = self.quotas.values().map(|quota| &quota.resources);
+        let demands = self.services.values().flatten().map(|demand| &**demand);
+        let objective: BTreeMap<String, Amount> = self.objective.resources().collect();
+        let others = amounts.chain(quotas).chain([&objective]);
+        let resources = Resources::new(self.hosts.values().map(|host| &**host), demands, others);
+        let mut state = State::new(World::new(resources, self.objective.clone(), &self.quotas));
+        for (name, host) in &self.hosts {
+            state.set_host(name, Some(Arc::clone(host)), &self.current);
+        }
+        for (name, demands) in &self.services {
+            state.set_service(name, demands.clone(), &self.current);
+        }
+        let left = self.current.iter().map(|(id, _)| id).filter(|id| !state.is_wanted(id));
+        self.unwanted = left.collect();
+        state
+    }
+}

@@ -1,0 +1,107 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use icefield_optimizer as search;
+
+use super::backtrack;
+use super::departure::{Departure, Departures};
+use super::id::{ReplicaKey, ServiceId};
+use super::improve::carry_out;
+use super::lower::{Purpose, lower};
+use super::state::State;
+
+/// The number of search steps for each replica and each node, when room is looked for by moving placed replicas.
+const STEPS: u64 = 100;
+
+/// The largest fleet in which room is looked for in this way. In larger ones, replicas without room have to wait, since
+/// a search would take longer than a decision may.
+const MOST_REPLICAS: usize = 5_000;
+const MOST_NODES: usize = 500;
+
+/// Places replicas that are unplaced only because of where others are, by moving those. Moves as few running replicas
+/// as possible. Returns true if the placement was changed.
+pub(super) fn fit(state: &mut State, departures: &mut Departures) -> bool {
+    let services = state.world.services.iter();
+    let replicas: usize = services.map(|service| service.replicas.len()).sum();
+    if replicas > MOST_REPLICAS || state.world.order().len() > MOST_NODES {
+        return false;
+    }
+    let missing = blocked_by_others(state, departures);
+    !missing.is_empty() && (search_for_room(state, departures) || try_all(state, &missing, departures))
+}
+
+fn search_for_room(state: &mut State, departures: &mut Departures) -> bool {
+    let Some(lowered) = lower(state, Purpose::Fit) else { return false };
+    let Ok(start) = search::State::new(&lowered.problem, &lowered.layout).map(|start| start.cost()) else {
+        return false;
+    };
+    let steps = STEPS * (lowered.replicas.len() + lowered.nodes.len()) as u64;
+    let effort = search::Effort { seed: 0, threads: 1, steps: Some(steps), stop: &|| false, spent: None };
+    let Ok(found) = search::improve(&lowered.problem, &lowered.layout, &effort, &mut |_| ()) else { return false };
+    if found.cost.unplaced >= start.unplaced {
+        return false;
+    }
+    let layout = first_come(&lowered.problem, found.assignment);
+    carry_out(state, &lowered, &layout, departures, &Departure::MakesRoom)
+}
+
+/// Tries to move only the replicas that were placed in this decision; if that fails, moves running ones too.
+fn try_all(state: &mut State, missing: &[ReplicaKey], departures: &mut Departures) -> bool {
+    let mut new = Vec::new();
+    let mut running = Vec::new();
+    for service in (0..state.world.services.len()).map(ServiceId::new) {
+        for replica in state.world.service(service).replicas.iter().filter(|replica| replica.spot.is_some()) {
+            let key = ReplicaKey { service, index: replica.index };
+            let tied = state.world.group_of(key).is_none_or(|group| group.demand.ties.contains_key(&key.index));
+            match replica.home {
+                _ if tied => {}
+                None => new.push(key),
+                Some(_) => running.push(key),
+            }
+        }
+    }
+    if backtrack::place_all(state, missing, &new) {
+        return true;
+    }
+    if running.is_empty() {
+        return false;
+    }
+    let before: Vec<_> = running.iter().map(|key| (*key, state.spot(*key).map(|spot| spot.node))).collect();
+    new.extend(running);
+    if !backtrack::place_all(state, missing, &new) {
+        return false;
+    }
+    for (key, node) in before {
+        if state.spot(key).map(|spot| spot.node) != node {
+            departures.entry(key).or_insert(Departure::MakesRoom);
+        }
+    }
+    true
+}
+
+/// Rearranges `layout` so that, among identical new replicas, those with the lowest indexes are the ones that are placed.
+fn first_come(problem: &search::Problem, mut layout: Vec<Option<u32>>) -> Vec<Option<u32>> {
+    let mut alike: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    for (at, replica) in problem.replicas.iter().enumerate().filter(|(_, replica)| replica.start.is_none()) {
+        alike.entry(replica.kind).or_default().push(at);
+    }
+    for replicas in alike.into_values() {
+        let mut nodes: Vec<Option<u32>> = replicas.iter().map(|at| layout[*at]).collect();
+        // The sort is stable, so placed replicas keep their order.
+        nodes.sort_by_key(Option::is_none);
+        for (at, node) in replicas.into_iter().zip(nodes) {
+            layout[at] = node;
+        }
+    }
+    layout
+}
+
+/// Returns the replicas that are unplaced only because of where others are.
+fn blocked_by_others(state: &State, departures: &Departures) -> Vec<ReplicaKey> {
+    let unplaced = state.agenda.unplaced.iter().chain(departures.keys()).filter(|key| state.spot(**key).is_none());
+    let mut unplaced: BTreeSet<ReplicaKey> = unplaced.copied().collect();
+    unplaced.retain(|key| {
+        let group = state.world.group_of(*key);
+        group.is_some_and(|group| !group.demand.optional && group.is_blocked_by_others(state, key.index))
+    });
+    unplaced.into_iter().collect()
+}

@@ -1,0 +1,267 @@
+mod contest;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::fmt;
+
+use icefield_optimizer::{self as search, Solver};
+
+use self::contest::Contest;
+use super::departure::{Departure, Departures};
+use super::id::{NodeId, ReplicaKey, ServiceId};
+use super::lower::{Lowered, Purpose, lower};
+use super::service::Spot;
+use super::state::State;
+use crate::rules::POINT;
+use crate::{Change, Unplaced};
+
+/// The settings and limits of the search for a better placement.
+#[derive(Clone, Copy)]
+pub struct Effort<'a> {
+    /// The seed of the search's random choices.
+    pub seed: u64,
+    /// The number of threads.
+    pub threads: usize,
+    /// The most changes to consider; `None` to search until `stop` returns true. With a step limit and one thread, the
+    /// result depends only on what the engine was fed.
+    pub steps: Option<u64>,
+    /// The most replicas that may move; `None` for no limit.
+    pub moves: Option<usize>,
+    /// Returns true when the search must stop. Every thread calls it often.
+    pub stop: &'a (dyn Fn() -> bool + Sync),
+    /// Returns the share of the time that is spent, from 0 to 1, if that is known. The search then settles towards the end.
+    pub spent: Option<&'a (dyn Fn() -> f64 + Sync)>,
+}
+
+impl fmt::Debug for Effort<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { seed, threads, steps, moves, .. } = self;
+        let mut shown = f.debug_struct("Effort");
+        shown.field("seed", seed).field("threads", threads).field("steps", steps).field("moves", moves);
+        shown.finish_non_exhaustive()
+    }
+}
+
+/// The cost of a whole placement, including its moves, in billionths of a point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Cost(pub i64);
+
+impl Cost {
+    /// Returns the cost in points.
+    pub fn points(self) -> f64 {
+        self.0 as f64 / POINT as f64
+    }
+}
+
+/// The progress of a search.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    /// The cost of the best placement so far.
+    pub cost: Cost,
+    /// The number of changes that were considered.
+    pub steps: u64,
+}
+
+/// The result of a search for a better placement.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Improvement {
+    /// The changes that lead to the best placement found, ordered by service and index. They include those that
+    /// [`Engine::solve`](crate::Engine::solve) would make.
+    pub changes: Vec<Change>,
+    /// The replicas that fit nowhere.
+    pub unplaced: Vec<Unplaced>,
+    /// The cost of the placement that [`Engine::solve`](crate::Engine::solve) leads to.
+    pub before: Cost,
+    /// The cost of the placement after `changes`.
+    pub after: Cost,
+    /// The number of changes that were considered, by all solvers together.
+    pub steps: u64,
+    /// The result of each solver, in the order in which they were given.
+    pub results: Vec<SolverResult>,
+    /// The solver whose placement `changes` leads to; `None` if none found a better one.
+    pub winner: Option<&'static str>,
+}
+
+/// The result of one of the solvers that ran side by side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SolverResult {
+    /// The solver's name.
+    pub solver: &'static str,
+    /// The cost of its placement, within the limit of moves; `None` if the placement was refused. A solver that found
+    /// nothing better has the cost [`Improvement::before`].
+    pub cost: Option<Cost>,
+    /// The number of replicas that its placement moves, beyond what [`Engine::solve`](crate::Engine::solve) does.
+    pub moves: usize,
+}
+
+/// An [`Improvement`] without its changes.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Gain {
+    pub(super) before: Cost,
+    pub(super) after: Cost,
+    pub(super) steps: u64,
+    pub(super) results: Vec<SolverResult>,
+    pub(super) winner: Option<&'static str>,
+}
+
+/// Moves placed replicas to the best valid layout that a solver finds within the limits of `effort`, and adds the reasons
+/// to `departures`. Only the first solver reports to `progress`.
+pub(super) fn improve(
+    state: &mut State,
+    solvers: &[&dyn Solver],
+    effort: &Effort<'_>,
+    departures: &mut Departures,
+    progress: &mut dyn FnMut(&Progress),
+) -> Gain {
+    let refused = |solver: &&dyn Solver| SolverResult { solver: solver.name(), cost: None, moves: 0 };
+    let mut gain = Gain { results: solvers.iter().map(refused).collect(), ..Gain::default() };
+    let Some(lowered) = lower(state, Purpose::Improve) else { return gain };
+    let Lowered { problem, layout, unit, .. } = &lowered;
+    let cost = |cost: search::Cost| Cost(cost.amount.saturating_mul(*unit));
+    let Some(contest) = Contest::new(problem, layout) else { return gain };
+    gain.before = cost(contest.start_cost());
+    gain.after = gain.before;
+    let mut on_progress = |seen: &search::Progress| progress(&Progress { cost: cost(seen.cost), steps: seen.steps });
+    let entries = contest.run(solvers, effort, &mut on_progress);
+    gain.steps = entries.iter().map(|entry| entry.steps).fold(0, u64::saturating_add);
+    let mut better = Vec::new();
+    for (at, entry) in entries.into_iter().enumerate() {
+        let Some((found, after)) = entry.layout else { continue };
+        gain.results[at].cost = Some(cost(after).min(gain.before));
+        if cost(after) < gain.before {
+            gain.results[at].moves = layout.iter().zip(&found).filter(|(before, after)| before != after).count();
+            better.push((cost(after), at, found));
+        }
+    }
+    better.sort_by_key(|(after, at, _)| (*after, *at));
+    // Losers are tried too, so that no result shows the cost of a layout that the engine would refuse.
+    let mut candidates = Vec::new();
+    for (rank, (after, at, found)) in better.into_iter().enumerate() {
+        if rank == 0 || would_carry_out(state, &lowered, &found) {
+            candidates.push((after, at, found));
+        } else {
+            gain.results[at] = refused(&solvers[at]);
+        }
+    }
+    for (after, at, found) in candidates {
+        if carry_out(state, &lowered, &found, departures, &Departure::Improves) {
+            (gain.after, gain.winner) = (after, Some(solvers[at].name()));
+            break;
+        }
+        gain.results[at] = refused(&solvers[at]);
+    }
+    gain
+}
+
+/// True if [`carry_out`] accepts the layout. The state is the same afterwards.
+fn would_carry_out(state: &mut State, lowered: &Lowered, layout: &[Option<u32>]) -> bool {
+    let mark = state.mark();
+    let is_accepted = carry_out(state, lowered, layout, &mut Departures::new(), &Departure::Improves);
+    state.undo_to(mark);
+    is_accepted
+}
+
+/// Returns `better` without the moves that gain nothing, and its cost. If more than `most` moves are left, those that
+/// gain least are reverted too. Returns `None` if that does not get down to `most` moves.
+fn pruned(
+    problem: &search::Problem,
+    layout: &[Option<u32>],
+    better: &[Option<u32>],
+    most: usize,
+) -> Option<(Vec<Option<u32>>, search::Cost)> {
+    let mut state = search::State::new(problem, better).ok()?;
+    let moved = (0..).zip(layout.iter().zip(better)).filter(|(_, (before, after))| before != after);
+    let mut homes: BTreeMap<u32, u32> = moved.filter_map(|(at, (before, _))| Some((at, (*before)?))).collect();
+    let mut moves = homes.len();
+    // Reverting one move can make it possible or cheaper to revert another, so repeat this until nothing changes.
+    loop {
+        let priced = homes.iter().filter_map(|(at, home)| Some(Reverse((state.shift(*at, *home)?, *at))));
+        let mut back: BinaryHeap<Reverse<(i64, u32)>> = priced.collect();
+        let before = moves;
+        while let Some(Reverse((price, at))) = back.pop() {
+            if price > 0 && moves <= most {
+                break;
+            }
+            let home = homes[&at];
+            match state.shift(at, home) {
+                Some(now) if now > price => back.push(Reverse((now, at))),
+                Some(_) => {
+                    state.take(at);
+                    state.put(at, home);
+                    homes.remove(&at);
+                    moves -= 1;
+                }
+                None => {}
+            }
+        }
+        if moves == before {
+            break;
+        }
+    }
+    (moves <= most).then(|| (state.layout(), state.cost()))
+}
+
+/// Changes the state to `layout` if that breaks no rule, and else leaves it unchanged. Returns true if it was changed.
+pub(super) fn carry_out(
+    state: &mut State,
+    lowered: &Lowered,
+    layout: &[Option<u32>],
+    departures: &mut Departures,
+    reason: &Departure,
+) -> bool {
+    let mark = state.mark();
+    let node = |at: u32| lowered.nodes[at as usize];
+    let moved = lowered.replicas.iter().zip(lowered.layout.iter().zip(layout));
+    let moved: Vec<(ReplicaKey, Option<NodeId>)> =
+        moved.filter(|(_, (before, after))| before != after).map(|(key, (_, after))| (*key, after.map(node))).collect();
+    let mut spots: BTreeMap<ReplicaKey, Spot> = BTreeMap::new();
+    for (key, _) in &moved {
+        if let Some(spot) = state.take_away(*key) {
+            state.hold_transient_if_home(*key, spot.node);
+            spots.insert(*key, spot);
+        }
+    }
+    let placed = moved.iter().all(|(key, to)| to.is_none_or(|to| put_if_ports_are_free(state, *key, to)));
+    if !placed || !moved.iter().all(|(key, _)| breaks_no_rule(state, *key)) || !keeps_neighbours(state, &moved) {
+        state.undo_to(mark);
+        return false;
+    }
+    for key in spots.keys() {
+        departures.entry(*key).or_insert_with(|| reason.clone());
+    }
+    true
+}
+
+/// True if all replicas that must be near a moved service still are.
+fn keeps_neighbours(state: &State, moved: &[(ReplicaKey, Option<NodeId>)]) -> bool {
+    let services: BTreeSet<ServiceId> = moved.iter().map(|(key, _)| key.service).collect();
+    let dependents = services.iter().flat_map(|service| &state.world.service(*service).mentioned_by);
+    dependents.collect::<BTreeSet<_>>().into_iter().all(|dependent| {
+        let service = state.world.service(*dependent);
+        service.replicas.iter().all(|replica| {
+            let group = &service.groups[replica.group as usize];
+            replica.spot.as_ref().is_none_or(|spot| !group.lacks_neighbour(state, spot.node))
+        })
+    })
+}
+
+fn put_if_ports_are_free(state: &mut State, key: ReplicaKey, node: NodeId) -> bool {
+    let Some(group) = state.world.group_of(key).cloned() else { return false };
+    let ports = state.ports(node);
+    let free = group.fixed.iter().all(|port| ports.owner(*port).is_none());
+    if !free || ports.free_besides(&group.fixed) < group.dynamic {
+        return false;
+    }
+    state.put(key, node, &[]);
+    true
+}
+
+/// True if a replica breaks no rule where it is.
+pub(super) fn breaks_no_rule(state: &mut State, key: ReplicaKey) -> bool {
+    let Some(group) = state.world.group_of(key).cloned() else { return false };
+    let mark = state.mark();
+    let Some(spot) = state.take_away(key) else { return true };
+    let content = group.admitted(state, spot.node);
+    state.undo_to(mark);
+    content
+}
