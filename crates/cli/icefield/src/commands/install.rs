@@ -3,10 +3,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use icefield_agent::is_public;
+use icefield_pki::{Bundle, JoinToken};
 use icefield_provision::install::{
     FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey,
 };
-use icefield_pki::{Bundle, JoinToken};
 use icefield_spec::{Millis, Name};
 
 use super::apply::confirmed;
@@ -381,7 +381,10 @@ fn take_admin_token(shell: &Shell, installation: &Installation) -> Result<(), Co
     if token.is_empty() {
         return Ok(());
     }
-    if log_in(installation.servers.clone(), &token).is_err() {
+    // A small machine is busy just now, with the start of its agent.
+    let attempt = || log_in(installation.servers.clone(), &token);
+    if let Err(error) = attempt().or_else(|_| attempt()) {
+        output::print_to_stderr(&error.text());
         let server = SocketAddr::new(installation.address, SERVER_PORT);
         return output::line(&format!(
             "{server} cannot be reached from here. Log in through a tunnel, with the token in {file} there:\n  \

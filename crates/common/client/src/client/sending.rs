@@ -178,7 +178,9 @@ impl Client {
                     }
                 }
                 Err(source) => {
-                    if !source.is_connect() {
+                    // The connect timeout is short so that the next server is tried soon. A user's only server may just be slow.
+                    let may_be_slow = source.is_timeout() && servers.len() == 1 && self.token.is_some();
+                    if !source.is_connect() || may_be_slow {
                         policy = RetryPolicy::After(None);
                     }
                     // A refusal is kept as the error: it may explain that the other servers are gone.
