@@ -2,8 +2,9 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// The behaviour of a [`LogServer`].
@@ -42,12 +43,12 @@ impl LogServer {
     }
 
     pub(crate) fn set(&self, mood: Mood) {
-        *self.mood.lock().unwrap() = mood;
+        *self.mood.lock() = mood;
     }
 
     /// Returns the accepted requests: the head of each in small letters, and the body.
     pub(crate) fn accepted(&self) -> Vec<(String, Value)> {
-        self.accepted.lock().unwrap().clone()
+        self.accepted.lock().clone()
     }
 }
 
@@ -66,11 +67,11 @@ fn serve(mut stream: &TcpStream, mood: &Mutex<Mood>, accepted: &Mutex<Vec<(Strin
         let mut body = vec![0; length];
         reader.read_exact(&mut body).ok()?;
         let text = String::from_utf8(body).unwrap();
-        let mood = *mood.lock().unwrap();
+        let mood = *mood.lock();
         let answer = match mood {
             Mood::Refusing(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
             Mood::Kind | Mood::Refusing(_) | Mood::Endless => {
-                accepted.lock().unwrap().push((head, serde_json::from_str(&text).unwrap()));
+                accepted.lock().push((head, serde_json::from_str(&text).unwrap()));
                 if mood == Mood::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
             }
             Mood::Busy => "503 Service Unavailable\r\nContent-Length: 4\r\n\r\nbusy",
@@ -97,7 +98,7 @@ pub(crate) fn syslog_tcp() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
                 let number: usize = String::from_utf8(std::mem::take(&mut length)).unwrap().trim().parse().unwrap();
                 let mut message = vec![0; number];
                 reader.read_exact(&mut message).unwrap();
-                got.lock().unwrap().push(String::from_utf8(message).unwrap());
+                got.lock().push(String::from_utf8(message).unwrap());
             }
         }
     });
@@ -112,7 +113,7 @@ pub(crate) fn syslog_udp() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     std::thread::spawn(move || {
         let mut buffer = [0; 1 << 16];
         while let Ok(length) = socket.recv(&mut buffer) {
-            got.lock().unwrap().push(String::from_utf8_lossy(&buffer[..length]).into_owned());
+            got.lock().push(String::from_utf8_lossy(&buffer[..length]).into_owned());
         }
     });
     (address, messages)

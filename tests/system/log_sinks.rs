@@ -3,8 +3,8 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::log_server::{LogServer, Mood, syslog_tcp, syslog_udp};
@@ -99,14 +99,14 @@ log_sink("own", command([{command:?}]), services = ["db"])
     assert_eq!(first["scopeLogs"][0]["logRecords"][7]["body"]["stringValue"], "line 7");
 
     let texts = |messages: &Mutex<Vec<String>>| -> Vec<String> {
-        let messages = messages.lock().unwrap();
+        let messages = messages.lock();
         messages.iter().map(|message| message.splitn(8, ' ').last().unwrap().to_owned()).collect()
     };
     wait_for("the syslog server for TCP to get everything", || texts(&by_tcp) == numbered(0..500));
     // A busy machine may drop some datagrams.
     wait_for("the syslog server for UDP to get most", || texts(&by_udp).len() > 50);
     assert!(texts(&by_udp).iter().all(|line| numbered(0..500).contains(line)));
-    assert!(by_tcp.lock().unwrap()[0].contains("Z n1 web shop/web/0 - - line 0"));
+    assert!(by_tcp.lock()[0].contains("Z n1 web shop/web/0 - - line 0"));
 
     wait_for("the command to get everything", || taken.exists());
     let orphan = fs::read_to_string(orphan).unwrap();

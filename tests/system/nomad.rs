@@ -1,10 +1,11 @@
 //! `apply --on nomad` against a model of Nomad's HTTP API, which is written after its public description.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::{TestEnvironment, assert_has, text};
@@ -117,11 +118,7 @@ fn serve(model: Arc<Mutex<NomadModel>>) -> String {
             return Err((StatusCode::FORBIDDEN, "Permission denied"));
         }
         let path: Vec<&str> = uri.path().split('/').skip(2).collect();
-        model
-            .lock()
-            .unwrap()
-            .answer(method.as_str(), &path, &serde_json::from_str(&body).unwrap_or_default())
-            .map(axum::Json)
+        model.lock().answer(method.as_str(), &path, &serde_json::from_str(&body).unwrap_or_default()).map(axum::Json)
     };
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -155,15 +152,13 @@ fn jobs_are_planned_run_followed_and_reverted() {
         assert_eq!(outcome.code, Some(code), "{outcome:#?}");
         outcome.stdout + &outcome.stderr
     };
-    let state = || {
-        text(&model.lock().unwrap().jobs["shop-web"].last().unwrap()["TaskGroups"][0]["Tasks"][0]["Env"]["STATE"])
-            .to_owned()
-    };
-    model.lock().unwrap().register(json!({ "ID": "foreign" }));
+    let state =
+        || text(&model.lock().jobs["shop-web"].last().unwrap()["TaskGroups"][0]["Tasks"][0]["Env"]["STATE"]).to_owned();
+    model.lock().register(json!({ "ID": "foreign" }));
     assert_has(&expect(1, "apply --yes -Dmemory=1TiB"), &["web: memory excludes 3 nodes"]);
     assert_has(&expect(3, "apply --yes -Dschema=broken"), &["migrate: it has failed", "web: waits for migrate"]);
     expect(0, "apply --yes");
-    assert_eq!(model.lock().unwrap().registered, ["foreign", "shop-agent", "shop-migrate", "shop-migrate", "shop-web"]);
+    assert_eq!(model.lock().registered, ["foreign", "shop-agent", "shop-migrate", "shop-migrate", "shop-web"]);
     assert_has(&expect(0, "plan"), &["No changes."]);
 
     assert_has(&expect(4, "apply --yes -Dweb=2"), &["rollout confirm web --on nomad"]);
@@ -171,9 +166,9 @@ fn jobs_are_planned_run_followed_and_reverted() {
     expect(0, "rollout undo web");
     assert_eq!(state(), "1");
     assert_has(&expect(3, "apply --yes -Dweb=broken -Dagent=False"), &["- job shop-agent", "progress deadline"]);
-    assert_eq!(Vec::from_iter(model.lock().unwrap().jobs.keys()), ["foreign", "shop-migrate", "shop-web"]);
+    assert_eq!(Vec::from_iter(model.lock().jobs.keys()), ["foreign", "shop-migrate", "shop-web"]);
 
-    model.lock().unwrap().has_rival = true;
+    model.lock().has_rival = true;
     assert_has(&expect(1, "apply --yes -Dweb=3"), &["conflicting job modify index"]);
     assert_eq!(state(), "broken");
 }

@@ -1,8 +1,10 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
+
+use parking_lot::Mutex;
 
 use crate::gang::{Links, Network};
 use crate::simulation::{self, SimulationError};
@@ -134,7 +136,7 @@ struct StateFile {
 
 impl StateFile {
     fn write(&self, state: &RunState) -> io::Result<()> {
-        let mut is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_open = self.is_open.lock();
         if !*is_open {
             return Ok(());
         }

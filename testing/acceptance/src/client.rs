@@ -2,10 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_lab::require;
+use parking_lot::Mutex;
 
 use crate::machine::stdout_of;
 use crate::wait::Periodic;
@@ -65,7 +66,7 @@ impl Client {
         let mut order = 0;
         Periodic::spawn(REQUEST_PAUSE, move || {
             let response = client.request("GET", "/version");
-            client.log.lock().unwrap().requests.reads.add(response);
+            client.log.lock().requests.reads.add(response);
             order += 1;
             client.write(order);
         })
@@ -74,7 +75,7 @@ impl Client {
     fn write(&self, order: u64) {
         let start = Instant::now();
         let response = self.request("POST", &format!("/orders/{order}"));
-        let mut log = self.log.lock().unwrap();
+        let mut log = self.log.lock();
         if response.is_ok() {
             log.acknowledged.insert(order);
             log.failing_since = None;
@@ -87,7 +88,7 @@ impl Client {
     /// Sends a request through the next gateway, and returns the body of a successful response.
     pub(crate) fn request(&self, method: &str, path: &str) -> Result<String, String> {
         let gateways = {
-            let mut gateways = self.gateways.lock().unwrap();
+            let mut gateways = self.gateways.lock();
             gateways.rotate_left(1);
             gateways.clone()
         };
@@ -106,22 +107,22 @@ impl Client {
     }
 
     pub(crate) fn set_gateways(&self, gateways: Vec<Ipv4Addr>) {
-        *self.gateways.lock().unwrap() = gateways;
+        *self.gateways.lock() = gateways;
     }
 
     /// Returns the start of the present outage of writes.
     pub(crate) fn failing_since(&self) -> Option<Instant> {
-        self.log.lock().unwrap().failing_since
+        self.log.lock().failing_since
     }
 
     /// Returns the requests that have finished since the last call.
     pub(crate) fn take_requests(&self) -> Requests {
-        std::mem::take(&mut self.log.lock().unwrap().requests)
+        std::mem::take(&mut self.log.lock().requests)
     }
 
     /// Returns the numbers of all acknowledged orders. Each write has the next number, so a gap is a failure.
     pub(crate) fn acknowledged(&self) -> BTreeSet<u64> {
-        self.log.lock().unwrap().acknowledged.clone()
+        self.log.lock().acknowledged.clone()
     }
 
     /// Returns the acknowledged orders that the database does not have.

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::Shell;
 use crate::client::Client;
@@ -47,7 +49,7 @@ impl Watchdog {
         let recorded = Arc::clone(&outages);
         let task = Periodic::spawn(Duration::from_millis(250), move || {
             let Some(start) = client.failing_since() else { return };
-            let mut outages = recorded.lock().unwrap();
+            let mut outages = recorded.lock();
             if start.elapsed() < REPORT_WITHIN || outages.last().is_some_and(|outage| outage.start == start) {
                 return;
             }
@@ -78,11 +80,11 @@ impl Watchdog {
 
     /// Waits until [`Self::take_outages`] has one to return.
     pub(crate) fn wait_for_outage(&self) {
-        wait_for("a long outage", || self.outages.lock().unwrap().first().map(drop).ok_or("writes succeed".into()));
+        wait_for("a long outage", || self.outages.lock().first().map(drop).ok_or("writes succeed".into()));
     }
 
     pub(crate) fn take_outages(&self) -> Vec<Outage> {
-        std::mem::take(&mut self.outages.lock().unwrap())
+        std::mem::take(&mut self.outages.lock())
     }
 }
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use domain::base::iana::Rtype;
@@ -9,6 +9,7 @@ use domain::base::{Message, MessageBuilder};
 use icefield_dns::{DnsServer, Forward, Zone};
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, ReplicaIndex};
+use parking_lot::RwLock;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 

@@ -1,8 +1,8 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::net::sockopt::set_socket_reuseaddr;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with};
 
@@ -23,7 +23,7 @@ pub fn reserve_port() -> io::Result<SocketAddr> {
     set_socket_reuseaddr(&socket, true)?;
     bind(&socket, &SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
     let bound = SocketAddr::try_from(getsockname(&socket)?)?;
-    RESERVED.lock().unwrap_or_else(PoisonError::into_inner).push(socket);
+    RESERVED.lock().push(socket);
     Ok((Ipv4Addr::LOCALHOST, bound.port()).into())
 }
 

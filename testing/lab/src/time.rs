@@ -6,10 +6,11 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tempfile::TempDir;
 
@@ -108,7 +109,7 @@ impl TimeServer {
 
     /// Changes its behaviour.
     pub fn set(&self, faults: ServerFaults) {
-        *self.faults.lock().unwrap_or_else(PoisonError::into_inner) = faults;
+        *self.faults.lock() = faults;
     }
 
     /// Returns the line by which chrony asks it four times a second.
@@ -120,7 +121,7 @@ impl TimeServer {
 /// Answers in the format of RFC 5905, section 7.3.
 fn serve(socket: &UdpSocket, faults: &Weak<Mutex<ServerFaults>>) {
     const FROM_1900_TO_1970: u64 = 2_208_988_800;
-    while let Some(faults) = faults.upgrade().map(|faults| *faults.lock().unwrap_or_else(PoisonError::into_inner)) {
+    while let Some(faults) = faults.upgrade().map(|faults| *faults.lock()) {
         let mut request = [0; 48];
         let Some((_, client)) = socket.recv_from(&mut request).ok().filter(|_| !faults.silent) else { continue };
         sleep(Duration::from_secs_f64(faults.delays[0]));

@@ -1,11 +1,12 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{AgentUrl, Capacity, Heartbeat};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Bytes, Cpu, Host, Name, Revision, SecretVersion, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::hub::Hub;
@@ -319,10 +320,10 @@ impl Agent {
     }
 
     fn servers(&self) -> MutexGuard<'_, KnownServers> {
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.servers.lock()
     }
 
     fn machine(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.lock()
     }
 }

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use icefield_api::{NodeAction, RolloutAction, VolumeOwner, VolumeRemoval};
@@ -8,8 +8,9 @@ use icefield_cluster::state::{BaseStep, KeyRecord, MoveAbort, SecretId, SecretSt
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::ReplicaId;
 use icefield_raft::ProposeError;
-use icefield_spec::{ReplicaIndex, SecretVersion, Spec, Timestamp};
 use icefield_secrets::{KeyId, Sealed};
+use icefield_spec::{ReplicaIndex, SecretVersion, Spec, Timestamp};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::declare::{BASES, SECRETS, SERVICES, SpecVariant, name, node_name, skeleton};
@@ -172,18 +173,18 @@ impl Client {
     fn learn(&self, state: &State) {
         let newest = |secret: &str| Some(state.secrets.newest(&secret.parse().ok()?)?.0);
         if let [Some(one), Some(other)] = SECRETS.map(newest) {
-            self.variant.lock().unwrap_or_else(PoisonError::into_inner).0.name_secrets([one, other]);
+            self.variant.lock().0.name_secrets([one, other]);
         }
     }
 
     fn next_number(&self) -> u64 {
-        let mut variant = self.variant.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut variant = self.variant.lock();
         variant.1 += 1;
         variant.1
     }
 
     fn last_spec(&self) -> Spec {
-        let mut variant = self.variant.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut variant = self.variant.lock();
         variant.1 += 1;
         let number = variant.1;
         variant.0.settle(number, self.nodes);
@@ -191,7 +192,7 @@ impl Client {
     }
 
     fn next_spec(&mut self) -> Spec {
-        let mut variant = self.variant.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut variant = self.variant.lock();
         variant.1 += 1;
         let number = variant.1;
         variant.0.change(number, self.nodes, &mut self.rng);

@@ -1,8 +1,7 @@
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use icefield_api::StateVersion;
 use icefield_cluster::State;
 use icefield_spec::{Revision, Spec, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::declare::skeleton;
 use crate::hub::Hub;
@@ -80,6 +79,6 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, HistoryState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

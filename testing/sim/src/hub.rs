@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -68,12 +69,12 @@ impl Hub {
     }
 
     fn addresses(&self) -> MutexGuard<'_, Vec<String>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// Sets the number of a server's current start.
     pub(crate) fn set_incarnation(&self, number: usize, incarnation: u64) {
-        self.incarnations.lock().unwrap_or_else(PoisonError::into_inner)[number] = incarnation;
+        self.incarnations.lock()[number] = incarnation;
     }
 
     /// Returns the server with this number, if it runs.
@@ -98,7 +99,7 @@ impl Hub {
 
     /// True if this server has not crashed since the start `incarnation`.
     pub(crate) fn is_current(&self, number: usize, incarnation: u64) -> bool {
-        self.incarnations.lock().unwrap_or_else(PoisonError::into_inner)[number] == incarnation
+        self.incarnations.lock()[number] == incarnation
     }
 
     /// Sends a request to the server with the URL `to`, as over HTTP. The server handles it even if the client no
@@ -148,7 +149,7 @@ impl Hub {
     pub(crate) fn fail(&self, invariant: &'static str, message: impl Into<String>) {
         let message = message.into();
         self.trace.note(format!("BROKEN {invariant}: {message}"));
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failure = self.failure.lock();
         failure.get_or_insert_with(|| Failure { invariant, message, at: self.trace.elapsed() });
     }
 
@@ -161,23 +162,23 @@ impl Hub {
 
     /// Returns the volumes that machines share.
     pub(crate) fn volumes(&self) -> MutexGuard<'_, SharedVolumes> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volumes.lock()
     }
 
     /// Returns the first failure, if there is one.
     pub(crate) fn failure(&self) -> Option<Failure> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failure.lock().clone()
     }
 
     /// Counts a fault and adds it to the trace.
     pub(crate) fn fault(&self, kind: &'static str, text: impl Into<String>) {
-        *self.faults.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default() += 1;
+        *self.faults.lock().entry(kind).or_default() += 1;
         self.trace.note(format!("{kind}: {}", text.into()));
     }
 
     /// Returns the number of faults so far, by kind.
     pub(crate) fn faults(&self) -> BTreeMap<&'static str, u64> {
-        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut faults = self.faults.lock().clone();
         let [_, lost, duplicated] = self.network.counts();
         faults.insert("lost message", lost);
         faults.insert("duplicated message", duplicated);
@@ -185,6 +186,6 @@ impl Hub {
     }
 
     fn servers(&self) -> MutexGuard<'_, Vec<Option<Arc<Server>>>> {
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.servers.lock()
     }
 }

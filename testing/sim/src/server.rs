@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +10,11 @@ use icefield_cluster::state::{Grant, SecretStep};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, Message, ProposeError, Start, Timings};
+use icefield_secrets::SealedClusterKey;
 use icefield_server::roster::{PeerReports, Roster, Search, stay_known};
 use icefield_server::{Clock, Leading};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
-use icefield_secrets::SealedClusterKey;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::declare;
@@ -139,7 +140,7 @@ impl Server {
 
     /// Ends all tasks of the server, which was already disconnected from the network.
     pub(crate) fn end(&self) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.tasks.lock().abort_all();
         let group = Arc::clone(&self.group);
         tokio::spawn(async move { group.shutdown().await });
     }

@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 use crate::outcome::Outcome;
 use crate::run::{Setup, run};
@@ -40,11 +41,11 @@ impl Tally {
                     return;
                 }
                 let outcome = run(seed, setup);
-                tally.lock().unwrap_or_else(PoisonError::into_inner).add(outcome);
+                tally.lock().add(outcome);
             }
         };
         thread::scope(|scope| (0..threads.max(1)).for_each(|_| drop(scope.spawn(work))));
-        let mut tally = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = tally.into_inner();
         tally.failures.sort_by_key(|outcome| outcome.seed);
         tally
     }

@@ -1,6 +1,6 @@
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A hash of all events of a run, and descriptions of the last ones.
@@ -33,7 +33,7 @@ impl Trace {
     /// Records an event with a description, for people who look at a failure.
     pub(crate) fn note(&self, text: impl Into<String>) {
         let text = format!("{:>7} ms  {}", self.elapsed(), text.into());
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         inner.hasher.update(text.as_bytes());
         if inner.last.len() == Self::KEPT {
             inner.last.pop_front();
@@ -44,7 +44,7 @@ impl Trace {
     /// Records an event that is too common for a description. It only enters the hash.
     pub(crate) fn mark(&self, numbers: [u64; 3], content: &[u8]) {
         let now = self.elapsed();
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         for number in [now].into_iter().chain(numbers) {
             inner.hasher.update(&number.to_le_bytes());
         }
@@ -53,11 +53,11 @@ impl Trace {
 
     /// Returns the hash of all events.
     pub(crate) fn hash(&self) -> String {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).hasher.finalize().to_hex()[..16].to_owned()
+        self.inner.lock().hasher.finalize().to_hex()[..16].to_owned()
     }
 
     /// Returns the descriptions of the last events, oldest first.
     pub(crate) fn last(&self) -> Vec<String> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).last.iter().cloned().collect()
+        self.inner.lock().last.iter().cloned().collect()
     }
 }

@@ -1,12 +1,13 @@
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use icefield_cluster::reconcile::Config;
 use icefield_raft::{Start, Timings};
 use icefield_server::Clock;
 use icefield_spec::Timestamp;
+use parking_lot::Mutex;
 
 use crate::agent::Agent;
 use crate::declare::node_name;
@@ -75,7 +76,7 @@ impl World {
 
     /// Returns the servers that belong to the group.
     pub(crate) fn members(&self) -> Vec<usize> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.members.lock().iter().copied().collect()
     }
 
     /// Returns the member at this place in the list, which is counted cyclically.
@@ -86,7 +87,7 @@ impl World {
 
     /// Adds a server to the members, or removes it.
     pub(crate) fn set_member(&self, server: usize, is_one: bool) {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock();
         match is_one {
             true => members.insert(server),
             false => members.remove(&server),
@@ -169,7 +170,7 @@ impl World {
 
     /// Returns a random write latency for a disk.
     fn latency(&self) -> Duration {
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.rng.lock();
         let slow = rng.chance(100);
         Duration::from_millis(rng.within(if slow { 20..60 } else { 1..6 }))
     }

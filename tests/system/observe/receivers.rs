@@ -4,9 +4,10 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use icefield_lab::require;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{busy_service, kpis};
@@ -24,7 +25,7 @@ fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
             answer("220 hello");
             let mut is_message = false;
             for line in BufReader::new(&stream).lines().map_while(Result::ok) {
-                own.lock().unwrap().push_str(&format!("{line}\n"));
+                own.lock().push_str(&format!("{line}\n"));
                 is_message = is_message && line != ".";
                 match line.split(' ').next().unwrap() {
                     _ if is_message => {}
@@ -102,8 +103,8 @@ telemetry(every = "1s", alerts = [
             && alert["text"].as_str().unwrap().contains("its objective checkout (99%)"),
         "{alert}"
     );
-    wait_for("the mail", || mail.lock().unwrap().contains("Subject: [c] page: error-budget-burn"));
-    assert!(mail.lock().unwrap().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
+    wait_for("the mail", || mail.lock().contains("Subject: [c] page: error-budget-burn"));
+    assert!(mail.lock().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
     wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""severity":"page""#)));
     assert!(environment.ok(["kpi", "web"]).contains("page"));
 

@@ -3,9 +3,9 @@
 //! No clocks are compared: a Lease has expired when this instance has not seen it change for [`EXPIRY`]. The leader stops a
 //! second earlier, counted from before its last renewal. If two act nevertheless, a gate can still be lifted only once.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use super::Bridge;
@@ -52,7 +52,7 @@ impl Election {
     }
 
     fn view(&self) -> MutexGuard<'_, LeaseView> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 
     /// True while this instance may act as the leader.

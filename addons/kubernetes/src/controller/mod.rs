@@ -15,9 +15,10 @@ mod placer;
 mod webhook;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use self::cache::Cache;
@@ -109,7 +110,7 @@ impl Bridge {
             errors.extend(stepped.filter_map(|(rollout, error)| Some(format!("{}: {}", rollout.live.id(), error?))));
         }
         self.metrics.errors.inc_by(errors.len() as u64);
-        let mut logged = self.rollout_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.rollout_errors.lock();
         errors.difference(&logged).for_each(|error| tracing::warn!("{error:?}"));
         *logged = errors;
         Ok(())

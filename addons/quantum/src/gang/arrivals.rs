@@ -1,9 +1,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -51,7 +52,7 @@ impl Arrivals {
         let mut stream = Stream::from(acceptor.accept(socket).await?);
         let (rank, attempt) = (stream.read_u32().await? as usize, stream.read_u64().await?);
         if rank < size {
-            self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(rank, (attempt, stream));
+            self.waiting.lock().insert(rank, (attempt, stream));
             self.changed.notify_one();
         }
         Ok(())
@@ -61,7 +62,7 @@ impl Arrivals {
     pub(super) async fn take(&self, ranks: Range<usize>, attempt: u64) -> Vec<Stream> {
         loop {
             {
-                let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut waiting = self.waiting.lock();
                 if ranks.clone().all(|rank| waiting.get(&rank).is_some_and(|(own, _)| *own == attempt)) {
                     return ranks.filter_map(|rank| waiting.remove(&rank)).map(|(_, stream)| stream).collect();
                 }

@@ -1,9 +1,10 @@
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytemuck::{cast_slice, cast_slice_mut};
 use num_complex::Complex64;
+use parking_lot::Mutex;
 use prism_q::RankComm;
 
 use crate::gang::Links;
@@ -33,7 +34,7 @@ impl Transport {
         visit: &mut dyn FnMut(&mut [Complex64]),
     ) -> T {
         let ((sender, sent), (answer, answers)) = (sync_channel(0), sync_channel(0));
-        let set = |diversion| *self.diversion.lock().unwrap_or_else(PoisonError::into_inner) = diversion;
+        let set = |diversion| *self.diversion.lock() = diversion;
         set(Some((sender, answers)));
         std::thread::scope(|scope| {
             let exchanging = scope.spawn(|| {
@@ -83,7 +84,7 @@ impl RankComm for Transport {
     }
 
     fn sendrecv_c64(&self, partner: usize, send: &[Complex64], recv: &mut [Complex64]) {
-        match &*self.diversion.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.diversion.lock() {
             Some((sender, answers)) => {
                 let answer = sender.send(send.to_vec()).ok().and_then(|()| answers.recv().ok());
                 recv.copy_from_slice(answer.as_deref().unwrap_or(send));

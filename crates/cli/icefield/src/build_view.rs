@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use console::Term;
 use icefield_nix::{Event, Target};
+use parking_lot::Mutex;
 
 use crate::building::BuildListener;
 use crate::paint::style;
@@ -33,7 +33,7 @@ impl BuildView {
 
 impl BuildListener for BuildView {
     fn on_event(&self, target: &Target, event: Event<'_>) {
-        let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut live = self.live.lock();
         let title = target.title();
         let note = match event {
             Event::Output(line) if self.logs => Some(format!("{title}> {line}")),
@@ -68,7 +68,7 @@ impl BuildListener for BuildView {
 
     fn note(&self, line: &str) {
         // A closed stderr must not stop the build.
-        let _ = self.live.lock().unwrap_or_else(PoisonError::into_inner).text.note(line);
+        let _ = self.live.lock().text.note(line);
     }
 
     fn on_output(&self, line: &str) {

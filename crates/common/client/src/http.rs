@@ -1,11 +1,12 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use icefield_pki::rustls::ClientConfig;
 use icefield_pki::{LocalToken, untrusting_config};
+use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 
@@ -71,12 +72,12 @@ impl Http {
 
     /// Returns the client to send the next request with.
     pub fn client(&self) -> reqwest::Client {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Uses `tls` for connections from now on.
     pub fn replace(&self, tls: ClientConfig) {
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = build(self.options, Some(tls));
+        *self.current.write() = build(self.options, Some(tls));
         self.replacements.fetch_add(1, Ordering::Release);
     }
 

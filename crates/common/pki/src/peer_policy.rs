@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
@@ -27,12 +28,12 @@ pub struct SharedPolicy(Arc<RwLock<PeerPolicy>>);
 impl SharedPolicy {
     /// Replaces the policy.
     pub fn set(&self, policy: PeerPolicy) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = policy;
+        *self.0.write() = policy;
     }
 
     /// Returns the current policy.
     pub fn get(&self) -> PeerPolicy {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

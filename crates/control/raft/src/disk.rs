@@ -4,8 +4,10 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// The storage for one server's files: a folder of the machine, or a simulated disk.
 pub trait Disk: Debug + Send + Sync + 'static {
@@ -140,7 +142,7 @@ impl Disk for FolderDisk {
     }
 
     fn overwrite_unsynced(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        let mut open = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.unsynced.lock();
         if !open.contains_key(name) {
             let file = File::options().create(true).truncate(false).write(true).open(self.path(name))?;
             open.insert(name.to_owned(), file);
@@ -149,7 +151,7 @@ impl Disk for FolderDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        self.unsynced.lock().remove(name);
         present(fs::remove_file(self.path(name))).map(drop)
     }
 

@@ -1,13 +1,14 @@
 //! Tests of elections among three servers, in virtual time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use icefield_cluster::Command;
 use icefield_spec::Timestamp;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -38,7 +39,7 @@ impl std::fmt::Debug for Link {
 
 impl Transport for Link {
     fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let links = self.1.lock().unwrap();
+        let links = self.1.lock();
         let delay = |name: &str| links.delays.get(name).copied().unwrap_or_default();
         let (group, delay) = (links.groups.get(&message.to.name).cloned(), delay(self.0).max(delay(&message.to.name)));
         let group = group.filter(|group| Some(group.name()) != links.unreachable);
@@ -71,7 +72,7 @@ impl Three {
                 timings: Timings::default(),
             };
             let group = Arc::new(Group::start(config).await.unwrap());
-            links.lock().unwrap().groups.insert(name.into(), group);
+            links.lock().groups.insert(name.into(), group);
         }
         sleep(Duration::from_secs(1)).await;
         let three = Self { links, _home: home };
@@ -80,7 +81,7 @@ impl Three {
     }
 
     fn group(&self, name: &str) -> Arc<Group> {
-        Arc::clone(&self.links.lock().unwrap().groups[name])
+        Arc::clone(&self.links.lock().groups[name])
     }
 
     fn leader_of(&self, name: &str) -> Leader {
@@ -88,7 +89,7 @@ impl Three {
     }
 
     fn delay(&self, name: &str, delay: Duration) {
-        self.links.lock().unwrap().delays.insert(name.into(), delay);
+        self.links.lock().delays.insert(name.into(), delay);
     }
 }
 
@@ -130,7 +131,7 @@ async fn a_leader_that_accepts_no_connections_is_replaced_within_fifteen_seconds
     let first = three.leader_of("a");
     sleep(Duration::from_secs(30)).await;
     assert_eq!(three.leader_of("a"), first);
-    three.links.lock().unwrap().unreachable = Some("a");
+    three.links.lock().unreachable = Some("a");
     sleep(Duration::from_secs(15)).await;
     let after = NAMES.map(|name| three.leader_of(name));
     assert!(matches!(after, [Leader::Nobody, Leader::Me(_), _] | [Leader::Nobody, _, Leader::Me(_)]), "{after:?}");

@@ -1,5 +1,5 @@
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use icefield_cluster::state::Proposal;
 use icefield_cluster::{Applied, Command, State};
 use icefield_spec::Nanos;
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -332,8 +333,8 @@ impl Group {
     /// Stops taking part in the group. When this returns, another server process may use the folder.
     pub async fn shutdown(&self) {
         const TIMEOUT: Duration = Duration::from_secs(3);
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        let log = self.log.lock().take();
         { tasks }.shutdown().await;
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not end well");

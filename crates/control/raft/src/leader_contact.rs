@@ -5,10 +5,11 @@
 //! a server that has lately been scheduled late waits longer (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More
 //! Accurate Failure Detection", 2018).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -78,7 +79,7 @@ impl LeaderContact {
     }
 
     fn lock(&self) -> MutexGuard<'_, Silence> {
-        self.silence.lock().unwrap_or_else(PoisonError::into_inner)
+        self.silence.lock()
     }
 
     fn set_silent(&self, is_silent: bool) {

@@ -1,10 +1,11 @@
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_cluster::State;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
@@ -133,7 +134,7 @@ impl SnapshotFile {
 
     /// Replaces the snapshot, unless the file has a newer one.
     pub(super) fn write(&self, position: &Position, bytes: &[u8]) -> io::Result<()> {
-        let mut applied = self.applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut applied = self.applied.lock();
         if *applied <= position.applied {
             self.disk.replace(Self::NAME, bytes)?;
             *applied = position.applied;
@@ -168,7 +169,7 @@ impl SnapshotFile {
                 let damaged = |reason| FolderError::Damaged { path: self.path(), reason };
                 let (position, state) = decode(&bytes).map_err(damaged)?;
                 state.check_supported()?;
-                *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = position.applied;
+                *self.applied.lock() = position.applied;
                 Ok((position, state))
             }
             None => Ok(Default::default()),

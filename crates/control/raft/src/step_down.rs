@@ -4,13 +4,14 @@
 //! cannot connect to it (Jensen, Howard and Mortier, "Examining Raft's behaviour during partial network failures", 2021).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -38,14 +39,14 @@ impl Probes {
     /// Records `body` if it is a probe.
     pub(super) fn receive(&self, body: &[u8]) {
         if let Some(Ok(sender)) = body.strip_prefix(PROBE).map(TryInto::try_into) {
-            let mut arrivals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut arrivals = self.0.lock();
             arrivals.retain(|_, arrival| arrival.elapsed() < TIMEOUT);
             arrivals.insert(u64::from_be_bytes(sender), Instant::now());
         }
     }
 
     fn is_recent(&self, sender: u64) -> bool {
-        let arrivals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let arrivals = self.0.lock();
         arrivals.get(&sender).is_some_and(|arrival| arrival.elapsed() < TIMEOUT)
     }
 }

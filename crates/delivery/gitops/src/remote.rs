@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use icefield_api::{BranchName, CommitId, Follow, SecretValue};
 use icefield_spec::{DeclarationName, PushPolicy};
+use parking_lot::Mutex;
 
 use crate::git::{HARMLESS, run};
 use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
@@ -123,7 +123,7 @@ impl<'a> Remote<'a> {
         let command = ["sh", "-c", script, "sh", self.follow.url.as_str(), argument].map(OsString::from);
         let errors = Mutex::new(Vec::new());
         let on_line = |line: &str| {
-            let mut errors = errors.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut errors = errors.lock();
             if errors.len() < 5 && !line.is_empty() {
                 errors.push(line.trim_start_matches("fatal: ").to_owned());
             }
@@ -131,7 +131,7 @@ impl<'a> Remote<'a> {
         let read = |output: &mut dyn Read| std::io::read_to_string(output.take(1_000));
         match sandbox.run(&command, input, &on_line, read)? {
             (output, true) => Ok(output?),
-            (_, false) => Err(PushError::Git { what, output: errors.into_inner().unwrap_or_default().join("\n") }),
+            (_, false) => Err(PushError::Git { what, output: errors.into_inner().join("\n") }),
         }
     }
 

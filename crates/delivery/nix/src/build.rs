@@ -1,9 +1,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use icefield_spec::StorePath;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::call::Call;
@@ -100,15 +100,15 @@ impl Builder<'_> {
             for _ in 0..threads {
                 scope.spawn(|| {
                     loop {
-                        let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+                        let next = waiting.lock().pop_front();
                         let Some(at) = next else { return };
                         let outcome = self.build_one(&targets[at], on_event);
-                        outcomes.lock().unwrap_or_else(PoisonError::into_inner)[at] = Some(outcome);
+                        outcomes.lock()[at] = Some(outcome);
                     }
                 });
             }
         });
-        for outcome in outcomes.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter().flatten() {
+        for outcome in outcomes.into_inner().into_iter().flatten() {
             match outcome {
                 Ok(built) => build.built.push(built),
                 Err(error) => build.failed.push(error),

@@ -1,4 +1,4 @@
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 /// The prefixes of `lib.warn`, in several versions of Nix and nixpkgs.
 const PREFIXES: [&str; 3] = ["evaluation warning: ", "trace: evaluation warning: ", "trace: warning: "];
@@ -19,7 +19,7 @@ struct Collected {
 
 impl Warnings {
     pub(crate) fn read(&self, line: &str) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.lines >= MAX_LINES || line.trim().is_empty() {
             return;
         }
@@ -37,6 +37,6 @@ impl Warnings {
     }
 
     pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner).warnings)
+        std::mem::take(&mut self.0.lock().warnings)
     }
 }

@@ -1,9 +1,10 @@
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use domain::base::Message;
 use domain::base::iana::Rcode;
+use parking_lot::RwLock;
 
 use crate::answer::{QueryContext, Transport, Verdict, answer, max_udp_length, refuse, truncated};
 use crate::client::Client;
@@ -66,7 +67,7 @@ impl Resolver {
         let rotation = mixed(self.rotation.fetch_add(1, Ordering::Relaxed));
         let recursive = client == Client::Local && self.forwarder.has_resolvers();
         let context = QueryContext { transport, rotation, recursive, client };
-        let zone = self.zone.read().unwrap_or_else(PoisonError::into_inner);
+        let zone = self.zone.read();
         let verdict = match answer(&zone, query, context, out) {
             // A client that does not ask for recursion is a resolver itself, and forwarding its queries could create a loop.
             Verdict::Outside if !context.recursive || !wants_recursion(query) => {
@@ -97,7 +98,7 @@ impl Resolver {
         /// The longest wait. Clients repeat a query after five seconds.
         const PATIENCE: std::time::Duration = std::time::Duration::from_secs(3);
         let (lacking, loaded) = {
-            let zone = self.zone.read().unwrap_or_else(PoisonError::into_inner);
+            let zone = self.zone.read();
             (zone.lacking(), Arc::clone(&zone.loaded))
         };
         lacking.notify_one();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use domain::base::iana::{Rcode, Rtype};
@@ -13,6 +13,7 @@ use domain::rdata::A;
 use icefield_dns::{DnsError, DnsServer, Forward, Zone};
 use icefield_plan::Endpoint;
 use icefield_spec::ReplicaIndex;
+use parking_lot::RwLock;
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
@@ -87,7 +88,7 @@ fn answers_what_the_zone_has_at_the_time() {
     let zone = zone(3);
     let server = start(&zone, Vec::new());
     assert_eq!(addresses(&by_packet(server.address(), &question("web.shop.icefield"))), 3);
-    zone.write().unwrap().set(&name("web"), &endpoints(1));
+    zone.write().set(&name("web"), &endpoints(1));
     assert_eq!(addresses(&by_packet(server.address(), &question("web.shop.icefield"))), 1);
     assert_eq!(addresses(&by_connection(server.address(), &question("web.icefield"))), 1);
 }

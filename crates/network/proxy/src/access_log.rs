@@ -2,10 +2,10 @@
 
 use std::fmt::{self, Write as _};
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The most text that waits to be written, in bytes.
 const CAPACITY: usize = 2 << 20;
@@ -37,7 +37,7 @@ impl AccessLog {
     }
 
     pub(crate) fn add(&self, line: fmt::Arguments<'_>) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.text.len() > CAPACITY {
             waiting.lost += 1;
         } else {
@@ -46,8 +46,8 @@ impl AccessLog {
     }
 
     pub(crate) fn flush(&self) {
-        let mut output = lock(&self.output);
-        let Waiting { text, lost } = std::mem::take(&mut *lock(&self.waiting));
+        let mut output = self.output.lock();
+        let Waiting { text, lost } = std::mem::take(&mut *self.waiting.lock());
         // There is no other place to tell of a failure.
         let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         if lost > 0 {

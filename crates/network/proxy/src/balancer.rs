@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::lock;
 use crate::replica::{Load, Replica};
 
 /// The most replicas that one request or connection tries.
@@ -107,7 +106,7 @@ impl Balancer {
     /// Records a failed request. An outlier is ejected, unless that would leave fewer than half of the replicas: then the fault is
     /// hardly its own, and the rest could not carry the load.
     pub(crate) fn add_failure(&self, replica: &Replica, latency: Duration, now: Instant) {
-        let is_outlier = lock(&replica.record).add_failure(latency, now);
+        let is_outlier = replica.record.lock().add_failure(latency, now);
         if is_outlier && self.replicas().filter(|other| other.is_ejected()).count() < self.replicas().count() / 2 {
             replica.eject(&"it has failed several requests in a row");
         }
@@ -127,7 +126,7 @@ impl Group {
             return best_of_two(&self.far, random, now, admits);
         };
         let spills =
-            !self.far.is_empty() && (near.load() >= BUSY || random.gen_range(0.0..1.0) < lock(&near.record).excess());
+            !self.far.is_empty() && (near.load() >= BUSY || random.gen_range(0.0..1.0) < near.record.lock().excess());
         let far = spills.then(|| best_of_two(&self.far, random, now, admits)).flatten();
         Some(far.map_or(near, |far| cheaper(near, far, random, now)))
     }
@@ -158,7 +157,7 @@ fn cheaper<'r>(
     now: Instant,
 ) -> &'r Arc<Replica> {
     let [own, others] = [one, other].map(|replica| {
-        let record = lock(&replica.record);
+        let record = replica.record.lock();
         // A new replica competes on equal terms in a rising part of the comparisons, and otherwise wins only against a busy one.
         let is_cold = random.gen_range(0.0..1.0) >= record.warmth(now);
         (record.latency(now), (replica.load() + 1) as f32, is_cold)
@@ -213,7 +212,7 @@ mod tests {
         assert!((45..55).contains(&share(&balancer, &one, now)));
         let busy = balancer.pick(&[other.address], now).unwrap();
         assert_eq!(share(&balancer, &one, now), 0);
-        lock(&other.record).add_success(5_000 * MS, now);
+        other.record.lock().add_success(5_000 * MS, now);
         assert_eq!(share(&balancer, &one, now), 100);
         let _more = [0; 8].map(|_| Load::of(&busy.0));
         assert_eq!(share(&balancer, &one, now), 0);
@@ -233,7 +232,7 @@ mod tests {
     fn requests_stay_in_their_zone_until_it_slows_down() {
         let ([near, far], now) = ([1, 2].map(|port| replica(port, false)), Instant::now());
         let balancer = of(&[(&near, 1, true), (&far, 1, false)]);
-        let answer = |latency| (0..100).for_each(|_| lock(&near.record).add_success(latency, now));
+        let answer = |latency| (0..100).for_each(|_| near.record.lock().add_success(latency, now));
         answer(10 * MS);
         assert_eq!(share(&balancer, &far, now), 0);
         answer(42 * MS);

@@ -39,7 +39,6 @@ mod table;
 mod worker;
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[doc(hidden)]
 pub use http::fuzz;
@@ -54,8 +53,4 @@ pub struct ProxyFiles {
     pub config: PathBuf,
     /// The folder with a list of endpoints for each service.
     pub endpoints: PathBuf,
-}
-
-fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

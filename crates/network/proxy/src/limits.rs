@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use icefield_spec::{Gateway, RateLimit};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// Returns the address that stands for a client. With IPv6, each one has a whole /64.
 pub(crate) fn client_of(address: IpAddr) -> IpAddr {
@@ -46,7 +45,7 @@ impl Slots {
     /// Takes one like [`Self::take`], for a client that may have one of `parts` equal parts.
     pub(crate) fn take_of_part(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
         let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
-        let mut counts = lock(&self.0);
+        let mut counts = self.0.lock();
         let own = counts.by_client.get(&client_of(address)).copied().unwrap_or(0);
         if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections.div_ceil(parts) {
             return None;
@@ -57,13 +56,13 @@ impl Slots {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0).all == 0
+        self.0.lock().all == 0
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let (mut counts, client) = (lock(&self.counts), client_of(self.address));
+        let (mut counts, client) = (self.counts.lock(), client_of(self.address));
         counts.all -= 1;
         match counts.by_client.get_mut(&client) {
             Some(own @ 2..) => *own -= 1,
@@ -88,7 +87,7 @@ impl RateLimiter {
 
     /// Counts a request. Returns the time to wait if it is one too many.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
-        let (mut restored, key) = (lock(&self.restored), (route, client_of(address)));
+        let (mut restored, key) = (self.restored.lock(), (route, client_of(address)));
         let known = restored.get(&key).copied();
         let window = limit.per.duration();
         let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);
@@ -103,7 +102,7 @@ impl RateLimiter {
 
     /// Forgets the clients that have their whole allowance.
     pub(crate) fn sweep(&self, now: Instant) {
-        lock(&self.restored).retain(|_, restored| *restored > now);
+        self.restored.lock().retain(|_, restored| *restored > now);
     }
 }
 
@@ -125,7 +124,7 @@ mod tests {
         assert_eq!(rest.len(), 6);
         assert!(take("192.0.2.1").is_none());
         drop((own, rest));
-        assert!(slots.is_empty() && lock(&slots.0).by_client.is_empty());
+        assert!(slots.is_empty() && slots.0.lock().by_client.is_empty());
     }
 
     #[test]
@@ -140,6 +139,6 @@ mod tests {
         assert_eq!(count("192.0.2.2", 100), Ok(()));
         assert_eq!((0..10).filter(|_| count("192.0.2.1", 500).is_ok()).count(), 2);
         limiter.sweep(start + Duration::from_secs(2));
-        assert!(lock(&limiter.restored).is_empty());
+        assert!(limiter.restored.lock().is_empty());
     }
 }

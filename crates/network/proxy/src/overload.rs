@@ -5,16 +5,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use icefield_spec::Bytes;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use crate::limits::client_of;
-use crate::lock;
 use crate::worker::Proxy;
 
 /// The time between two looks at the memory.
@@ -30,7 +30,7 @@ pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, Arc<AtomicU32>, AbortHandle)>>)
 
 impl ClientTasks {
     pub(crate) fn add(&self, address: IpAddr, unread: Arc<AtomicU32>, task: AbortHandle) {
-        lock(&self.0).push((client_of(address), unread, task));
+        self.0.lock().push((client_of(address), unread, task));
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     let mut before = 0;
     loop {
         std::thread::sleep(LOOK);
-        let mut tasks = lock(&tasks.0);
+        let mut tasks = tasks.0.lock();
         tasks.retain(|(.., task)| !task.is_finished());
         let Some(used) = (!tasks.is_empty()).then(anonymous_memory).flatten() else { continue };
         // The allocator returns memory late, so a high number alone does not show that it is in use.

@@ -2,18 +2,19 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use icefield_spec::{Mesh, ServiceName};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SetOnce};
 
 use crate::http::Pool;
+use crate::listener;
 use crate::record::Record;
-use crate::{listener, lock};
 
 /// The longest wait for a connection. It has room for one repeated SYN.
 const CONNECT: Duration = Duration::from_millis(1_500);
@@ -76,7 +77,7 @@ impl Replica {
 
     /// Makes balancers avoid the replica for a while.
     pub(crate) fn eject(&self, reason: &dyn std::fmt::Display) {
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         self.is_ejected.store(true, Relaxed);
         if record.eject(Instant::now()) {
             tracing::warn!("{} is avoided for now: {reason}", self.address);
@@ -85,7 +86,7 @@ impl Replica {
 
     /// Readmits the replica if its ejection is over, and closes connections that nobody has needed.
     pub(crate) fn sweep(&self, now: Instant) {
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         if record.ejected_until.take_if(|until| *until <= now).is_some() {
             self.is_ejected.store(false, Relaxed);
         }

@@ -1,15 +1,14 @@
 //! Counts the requests that a gateway routes to each service, and tells its agent by a file.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::StatusCode;
 use icefield_spec::{GatewayReport, RoutedRequests, ServiceName};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +26,7 @@ pub(crate) struct RequestCounter {
 impl RequestCounter {
     /// Returns the counter of a service.
     pub(crate) fn of(service: &ServiceName) -> Arc<Self> {
-        Arc::clone(lock(&COUNTERS).entry(service.clone()).or_default())
+        Arc::clone(COUNTERS.lock().entry(service.clone()).or_default())
     }
 
     pub(crate) fn count(&self, status: StatusCode) {
@@ -58,7 +57,7 @@ pub(crate) async fn report() {
 }
 
 fn counts() -> BTreeMap<ServiceName, RoutedRequests> {
-    let mut counters = lock(&COUNTERS);
+    let mut counters = COUNTERS.lock();
     // No route leads to the others any more.
     counters.retain(|_, counter| Arc::strong_count(counter) > 1);
     let read = |counter: &RequestCounter| {

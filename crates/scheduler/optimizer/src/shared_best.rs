@@ -1,4 +1,4 @@
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 use crate::State;
 use crate::state::Quality;
@@ -18,7 +18,7 @@ impl SharedBest {
     /// Stores a layout if it is the best so far. Returns the stored layout if that one is better.
     pub(crate) fn exchange(&self, quality: Quality, places: &[u32]) -> Option<(Quality, Vec<u32>)> {
         // A thread that panicked while it held the lock cannot have left half a layout, since a layout is replaced in one step.
-        let mut best = self.best.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut best = self.best.lock();
         if quality < best.0 {
             *best = (quality, places.to_vec());
         }
@@ -27,6 +27,6 @@ impl SharedBest {
 
     /// Returns the best layout.
     pub(crate) fn into_best(self) -> (Quality, Vec<u32>) {
-        self.best.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.best.into_inner()
     }
 }

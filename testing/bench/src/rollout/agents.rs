@@ -1,5 +1,5 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{Alive, Capacity, Heartbeat, ReplicaReport, ReplicaState};
@@ -7,6 +7,7 @@ use icefield_client::Client;
 use icefield_placement::ReplicaId;
 use icefield_plan::{GenerationNumber, NodePlan};
 use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -118,7 +119,7 @@ impl RolloutAgent {
     }
 
     fn machine(&self) -> MutexGuard<'_, SimulatedNode> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{
@@ -13,12 +13,13 @@ use icefield_pki::{Credential, ExpectedPeer, client_config};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Bytes, Cpu, Host, Revision, Timestamp};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fleet::{SimulatedFleet, lock};
+use super::fleet::SimulatedFleet;
 use super::line::{Line, address_of};
 use crate::random::Random;
 
@@ -119,7 +120,7 @@ impl Agent {
             // The real agent keeps the connection to a server that was only slow, too.
             lines[server].take_if(|_| error.kind() != io::ErrorKind::TimedOut);
             server += 1;
-            let pause = lock(&self.memory).pace.failed(error.kind() != io::ErrorKind::ConnectionRefused);
+            let pause = self.memory.lock().pace.failed(error.kind() != io::ErrorKind::ConnectionRefused);
             // After a timeout, a part of the pause is over.
             sleep(if error.kind() == io::ErrorKind::TimedOut { pause.saturating_sub(Self::CONNECT) } else { pause })
                 .await;
@@ -127,11 +128,11 @@ impl Agent {
     }
 
     fn every(&self) -> Duration {
-        lock(&self.memory).every
+        self.memory.lock().every
     }
 
     fn set_served(&self, is_served: bool) {
-        let was_served = std::mem::replace(&mut lock(&self.memory).is_served, is_served);
+        let was_served = std::mem::replace(&mut self.memory.lock().is_served, is_served);
         let mut counts = self.fleet.counts();
         counts.served = counts.served + usize::from(is_served) - usize::from(was_served);
     }
@@ -187,7 +188,7 @@ impl Agent {
         loop {
             let (number, sent) = (*changed.borrow_and_update(), Instant::now());
             let (is_known, quiet, patience) = {
-                let mut memory = lock(&self.memory);
+                let mut memory = self.memory.lock();
                 (memory.reported == Some(number), std::mem::take(&mut memory.was_answered), memory.pace.patience())
             };
             let send = async {
@@ -197,7 +198,7 @@ impl Agent {
                 }
             };
             let answer = match timeout(patience, Box::pin(send)).await {
-                Err(_) if !lock(&self.memory).pace.leaves_silent_server() => {
+                Err(_) if !self.memory.lock().pace.leaves_silent_server() => {
                     self.fleet.failed(&format_args!("n-{}: its server is slow", self.number));
                     None
                 }
@@ -205,12 +206,12 @@ impl Agent {
             };
             let Some((reply, _)) = answer else {
                 self.set_served(false);
-                let pause = lock(&self.memory).pace.failed(true);
+                let pause = self.memory.lock().pace.failed(true);
                 sleep_until(sent + pause).await;
                 continue;
             };
             {
-                let mut memory = lock(&self.memory);
+                let mut memory = self.memory.lock();
                 memory.pace.answered(&reply);
                 memory.was_answered = true;
                 memory.every = reply.every.duration();
@@ -230,14 +231,14 @@ impl Agent {
         let Some(bundle) = &self.fleet.bundle else { return Ok(()) };
         let request = RenewRequest { bundle: bundle.revision(), request: None };
         let delay = Pace::certificate_delay(self.every());
-        let due = *lock(&self.memory).certificate_due.get_or_insert(Instant::now() + delay);
+        let due = *self.memory.lock().certificate_due.get_or_insert(Instant::now() + delay);
         sleep_until(due).await;
-        while !lock(&self.memory).has_shown_certificate {
+        while !self.memory.lock().has_shown_certificate {
             match self
                 .post::<IgnoredAny>(line, icefield_api::operations::RenewCertificate::OPERATION.path, &request)
                 .await?
             {
-                Some(_) => lock(&self.memory).has_shown_certificate = true,
+                Some(_) => self.memory.lock().has_shown_certificate = true,
                 None => sleep(jitter(Self::RETRY * 4)).await,
             }
         }
@@ -247,18 +248,18 @@ impl Agent {
     async fn endpoints(&self, line: &Line) -> io::Result<()> {
         let own = self.number.is_multiple_of(10).then(|| format!("s-{}", self.number / 10 % 20));
         if let Some(own) = &own {
-            lock(&self.memory).endpoints.services.entry(own.parse().map_err(io::Error::other)?).or_default();
+            self.memory.lock().endpoints.services.entry(own.parse().map_err(io::Error::other)?).or_default();
         }
         // Without TLS, one more request that waits would be one more connection.
         while self.credential.is_some() {
             let wait = jitter(Self::WAIT).max(Pace::long_poll(self.every())).into();
-            let watch = EndpointWatch { wait, ..lock(&self.memory).endpoints.clone() };
+            let watch = EndpointWatch { wait, ..self.memory.lock().endpoints.clone() };
             let Some((news, bytes)) = self.post::<NewsOutline>(line, "/v1/endpoints/watch", &watch).await? else {
                 sleep(jitter(Self::RETRY)).await;
                 continue;
             };
             self.fleet.counts().bytes += bytes;
-            let known = &mut lock(&self.memory).endpoints;
+            let known = &mut self.memory.lock().endpoints;
             known.directory = Some(news.directory);
             known
                 .services
@@ -276,23 +277,23 @@ impl Agent {
         let mut random = Random::new(self.number.into());
         loop {
             let delay = Self::RETRY + Pace::sample_delay(self.every());
-            let due = *lock(&self.memory).sample_due.get_or_insert(Instant::now() + delay);
+            let due = *self.memory.lock().sample_due.get_or_insert(Instant::now() + delay);
             sleep_until(due).await;
             let mut share = || random.below(1_000) as f32 / 1e3;
             let load = share();
             let used = |replica: &ReplicaId| (replica.clone(), Some(load * share() * 2.0), (share() * 1e8) as u64);
-            let replicas = lock(&self.memory).replicas.keys().map(used).collect();
+            let replicas = self.memory.lock().replicas.keys().map(used).collect();
             let path = Some(RoundTrips { time: share() / 1e3, jitter: share() / 1e4 });
             let sample = Box::new(NodeSample { replicas, disk: Some(share() / 2.0), path, ..NodeSample::default() });
             let order = self.post::<SampleOrder>(line, "sample", &sample).await?;
             self.fleet.counts().samples += usize::from(order.is_some());
             let pause = order.map_or_else(|| jitter(Self::RETRY * 30), |(order, _)| order.next.duration());
-            lock(&self.memory).sample_due = Some(Instant::now() + pause);
+            self.memory.lock().sample_due = Some(Instant::now() + pause);
         }
     }
 
     fn heartbeat(&self, number: u64) -> Heartbeat {
-        let memory = lock(&self.memory);
+        let memory = self.memory.lock();
         let replicas = memory.replicas.iter().map(|(replica, (since, revision))| ReplicaReport {
             replica: replica.clone(),
             revision: *revision,
@@ -323,7 +324,7 @@ impl Agent {
     async fn plans(&self, line: &Line) -> io::Result<()> {
         loop {
             let (own, known) = {
-                let memory = lock(&self.memory);
+                let memory = self.memory.lock();
                 (memory.generation, memory.known_units.clone())
             };
             let wait = Self::WAIT.max(Pace::long_poll(self.every())).as_millis();
@@ -343,7 +344,7 @@ impl Agent {
     }
 
     fn take(&self, generation: GenerationOutline) {
-        let (now, mut memory, mut counts) = (Instant::now(), lock(&self.memory), self.fleet.counts());
+        let (now, mut memory, mut counts) = (Instant::now(), self.memory.lock(), self.fleet.counts());
         if generation.number <= memory.generation {
             return;
         }

@@ -1,6 +1,5 @@
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use icefield_pki::Bundle;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
@@ -65,7 +64,7 @@ impl SimulatedFleet {
     }
 
     pub(super) fn counts(&self) -> MutexGuard<'_, FleetCounts> {
-        lock(&self.counts)
+        self.counts.lock()
     }
 
     pub(super) fn failed(&self, why: &dyn std::fmt::Display) {
@@ -73,8 +72,4 @@ impl SimulatedFleet {
         counts.failures += 1;
         counts.failure = Some(why.to_string());
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,17 +2,17 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use h2::client::SendRequest;
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::fleet::lock;
 use crate::connection::Connection;
 
 /// The status and the body of an answer.
@@ -59,7 +59,7 @@ impl Line {
                 exchange(requests.clone(), request, body).await.map_err(io::Error::other)
             }
             Self::Plain { address, idle } => {
-                let kept = lock(idle).pop();
+                let kept = idle.lock().pop();
                 let mut connection = match kept {
                     Some(connection) => connection,
                     None => Connection::open(address.clone()).await?,
@@ -67,7 +67,7 @@ impl Line {
                 let head = header.map(|(name, value)| format!("{name}: {value}\r\n")).unwrap_or_default();
                 let answer = connection.ask(method, path, &head, &body.unwrap_or_default()).await?;
                 let reply = (answer.status, answer.body.to_vec());
-                lock(idle).push(connection);
+                idle.lock().push(connection);
                 Ok(reply)
             }
         }

@@ -1,7 +1,7 @@
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use icefield_raft::DiskFile;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rng::Rng;
 
@@ -77,7 +77,7 @@ impl SimFile {
     }
 
     fn lock(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        self.content.lock()
     }
 }
 

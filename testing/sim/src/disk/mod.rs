@@ -5,11 +5,12 @@ mod file;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use icefield_raft::{Disk, DiskFile, DiskLock};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rng::Rng;
 use file::SimFile;
@@ -48,7 +49,7 @@ impl SimDisk {
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Arc<SimFile>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 }
 

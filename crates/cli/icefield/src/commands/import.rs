@@ -2,11 +2,11 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
 use icefield_nix::{Configuration, Nix, NixError};
 use icefield_spec::{Bytes, Cpu, Name};
+use parking_lot::Mutex;
 
 use super::import_compose;
 use crate::building::NixArguments;
@@ -117,15 +117,15 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String]) -> Vec<(String, Result<Con
         for _ in 0..names.len().min(AT_A_TIME) {
             scope.spawn(|| {
                 loop {
-                    let next = left.lock().unwrap_or_else(PoisonError::into_inner).next();
+                    let next = left.lock().next();
                     let Some(name) = next else { return };
                     let answer = nix.configuration(flake, name);
-                    done.lock().unwrap_or_else(PoisonError::into_inner).push((name.clone(), answer));
+                    done.lock().push((name.clone(), answer));
                 }
             });
         }
     });
-    done.into_inner().unwrap_or_else(PoisonError::into_inner)
+    done.into_inner()
 }
 
 /// Returns the flake's folder; `None` if it is not on this machine.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -17,6 +17,7 @@ use icefield_emit::{EnvoyGateway, EnvoyResources};
 use icefield_listen::{Answers, Host, Limits, NewClient, Security, network};
 use icefield_plan::Endpoint;
 use icefield_spec::{Revision, ServiceName, Spec};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -203,7 +204,7 @@ impl Offers {
     /// Counts an offer. An Envoy that refuses one asks again at once and gives no reason, so repetitions are slowed down and reported.
     async fn pace(&self, kind: &'static str, version: &str) {
         let count = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.0.lock();
             let last = all.get(kind).filter(|(last, at, _)| last == version && at.elapsed() < 2 * ROUTES);
             let count = last.map_or(1, |(.., count)| count.saturating_add(1));
             all.insert(kind, (version.to_owned(), Instant::now(), count));

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use icefield_api::operations::{GetReleases, StepRound};
 use icefield_api::{
     ApplyRequest, CommitId, Declaration, Follow, FollowOutcome, FollowReport, PlanReport, Release, RoundStep,
     ScaleRequest, StateVersion,
 };
-use icefield_lang::{Edit, edit};
 use icefield_gitops::{Remote, Session};
+use icefield_lang::{Edit, edit};
 use icefield_spec::{DeclarationName, Image, Revision, Run, Spec};
+use parking_lot::Mutex;
 
 use super::build::Commit;
 use super::recommended::recommended;
@@ -41,7 +41,7 @@ pub(super) fn run(
     });
     let output = Mutex::new(Vec::new());
     let say = |text: &str| {
-        let mut output = output.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = output.lock();
         output.extend(text.lines().map(str::to_owned));
         let surplus = output.len().saturating_sub(FollowReport::DETAILS - 10);
         output.drain(..surplus);
@@ -61,7 +61,7 @@ pub(super) fn run(
     });
     let mut round = Round { pipeline, declaration, follow: &status.follow, report };
     if let Err(error) = round.run(claimed.credentials.as_ref()) {
-        let output = output.lock().unwrap_or_else(PoisonError::into_inner);
+        let output = output.lock();
         let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
         round.report.details = lines.map(|line| line.to_owned().into()).collect();
     }

@@ -20,12 +20,13 @@ mod session;
 mod telemetry;
 mod trust;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use icefield_pki::{Fingerprint, LocalToken};
 use icefield_spec::Timestamp;
+use parking_lot::RwLock;
 use tokio::sync::OnceCell;
 
 pub use self::error::ClientError;
@@ -170,15 +171,12 @@ impl Client {
 
     /// Returns the URLs of the servers.
     pub fn servers(&self) -> Arc<[String]> {
-        Arc::clone(&self.servers.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.servers.read())
     }
 
     /// Sends the next requests to the servers with these URLs. This also affects all clones.
     pub fn set_servers(&self, servers: Vec<String>) {
-        let before = std::mem::replace(
-            &mut *self.servers.write().unwrap_or_else(PoisonError::into_inner),
-            servers.clone().into(),
-        );
+        let before = std::mem::replace(&mut *self.servers.write(), servers.clone().into());
         // The preferred server stays the same, if it is still in the list.
         let preferred = before.get(self.preferred.load(Ordering::Relaxed) % before.len().max(1));
         let at = servers.iter().position(|server| Some(server) == preferred);

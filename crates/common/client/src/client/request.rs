@@ -1,12 +1,12 @@
 use std::fmt::Display;
 use std::marker::PhantomData;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use icefield_api::{IdempotencyKey, Operation, PathValue, RequestKind, TraceParent, TypedOperation, percent_encode};
+use parking_lot::Mutex;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Body, Response};
 use serde::Serialize;
@@ -169,7 +169,7 @@ impl Request {
                 None => body.clone().into(),
                 Some(stream) => {
                     let (near, far) = tokio::io::duplex(STREAM_BUFFER);
-                    *stream.lock().unwrap_or_else(PoisonError::into_inner) = Some(near);
+                    *stream.lock() = Some(near);
                     let line = [Ok(body.clone()), Ok(Bytes::from_static(b"\n"))];
                     Body::wrap_stream(iter(line).chain(ReaderStream::new(far)))
                 }
@@ -181,6 +181,6 @@ impl Request {
 
     /// Returns the writer for the rest of the last attempt's body, once.
     pub(super) fn take_stream(&self) -> Option<DuplexStream> {
-        self.stream.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.stream.as_ref()?.lock().take()
     }
 }

@@ -1,7 +1,6 @@
 //! Sending of requests: to one server after the other, with retries, until one answers.
 
 use std::hash::{BuildHasher, RandomState};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -210,7 +209,7 @@ impl Client {
         let survey = async || {
             let urls = keyring.survey(&self.named).await?;
             if self.learns {
-                *self.servers.write().unwrap_or_else(PoisonError::into_inner) = urls.into();
+                *self.servers.write() = urls.into();
             }
             Ok(())
         };

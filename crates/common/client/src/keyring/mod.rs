@@ -8,7 +8,7 @@ mod survey;
 mod survey_result;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use icefield_api::KnownServer;
 use icefield_pki::rustls::{ClientConfig, ServerConfig};
@@ -16,6 +16,7 @@ use icefield_pki::{
     Bundle, Chain, Credential, ExpectedPeer, Fingerprint, Identity, PeerPolicy, SharedPolicy, client_config_with,
     server_config,
 };
+use parking_lot::{Mutex, RwLock};
 
 pub use self::folder::{IdentityError, IdentityFolder};
 pub use self::join::{Applicant, JoinError, join};
@@ -93,7 +94,7 @@ impl Keyring {
 
     /// Returns the current content.
     pub fn content(&self) -> KeyringContent {
-        self.inner.content.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.content.read().clone()
     }
 
     /// Changes the content. New connections use the new one.
@@ -103,7 +104,7 @@ impl Keyring {
     /// time that a node leaves.
     pub fn update(&self, change: impl FnOnce(&mut KeyringContent)) {
         let (before, content) = {
-            let mut content = self.inner.content.write().unwrap_or_else(PoisonError::into_inner);
+            let mut content = self.inner.content.write();
             let before = content.clone();
             change(&mut content);
             self.inner.policy.set(content.policy.clone());
@@ -115,11 +116,11 @@ impl Keyring {
             && chain(&before) == chain(&content)
             && before.policy.revoked.servers().eq(content.policy.revoked.servers());
         if !is_same {
-            for (client, expect) in &*self.inner.clients.lock().unwrap_or_else(PoisonError::into_inner) {
+            for (client, expect) in &*self.inner.clients.lock() {
                 client.replace(self.client_config(expect.clone()));
             }
         }
-        if let Some(listener) = &*self.inner.listener.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(listener) = &*self.inner.listener.lock() {
             // The current content is passed, because a later change may have been faster. The listener must never get
             // an older one after a newer one.
             listener(&self.content());
@@ -128,7 +129,7 @@ impl Keyring {
 
     /// Replaces the rules for refusing certificates. Existing connections are not affected.
     pub fn set_policy(&self, policy: PeerPolicy) {
-        let mut content = self.inner.content.write().unwrap_or_else(PoisonError::into_inner);
+        let mut content = self.inner.content.write();
         self.inner.policy.set(policy.clone());
         content.policy = policy;
     }
@@ -137,7 +138,7 @@ impl Keyring {
     /// client and not create many.
     pub fn http(&self, options: HttpOptions, expect: ExpectedPeer) -> Http {
         let http = Http::new(options, Some(self.client_config(expect.clone())));
-        self.inner.clients.lock().unwrap_or_else(PoisonError::into_inner).push((http.clone(), expect));
+        self.inner.clients.lock().push((http.clone(), expect));
         http
     }
 
@@ -155,7 +156,7 @@ impl Keyring {
 
     /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
     pub fn trusts(&self, authority: Fingerprint) -> bool {
-        self.inner.content.read().unwrap_or_else(PoisonError::into_inner).bundle.contains(authority)
+        self.inner.content.read().bundle.contains(authority)
     }
 
     /// Returns the identity of a client from its certificate chain, which TLS has verified with

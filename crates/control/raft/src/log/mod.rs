@@ -21,12 +21,13 @@ mod writer;
 use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::disk::{Disk, DiskLock};
 use super::types::{Entry, LogId, Vote};
 use contents::{Contents, EntryLocation};
 pub(super) use error::LogError;
+use parking_lot::{Mutex, MutexGuard};
 pub(super) use store::LogStore;
 use tail::Tail;
 
@@ -61,7 +62,7 @@ impl LogFiles {
         let mut records = Vec::new();
         changes.iter().try_for_each(|change| record::change(&mut records, change))?;
         committed.iter().try_for_each(|committed| record::committed(&mut records, committed))?;
-        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tail = self.tail.lock();
         match tail.write(&records, &*self.disk, &self.contents) {
             // The disk is full, which is what the reserved space is for.
             Err(error) if error.is_full() && self.disk.release().is_ok() => {
@@ -81,7 +82,7 @@ impl LogFiles {
     /// Records the number of the newest write beside the log. A write may be acknowledged before this, because the
     /// number only serves to notice damage.
     pub(super) fn mark(&self) -> io::Result<()> {
-        let next = self.tail.lock().unwrap_or_else(PoisonError::into_inner).next;
+        let next = self.tail.lock().next;
         mark::set(&*self.disk, next - 1)
     }
 
@@ -125,7 +126,7 @@ impl LogFiles {
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock()
     }
 }
 

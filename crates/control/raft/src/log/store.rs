@@ -1,12 +1,13 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::recent::RecentEntries;
 use super::writer::LogWriter;
@@ -66,7 +67,7 @@ impl LogStore {
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentEntries> {
-        self.shared.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.recent.lock()
     }
 
     /// Returns the first entries of `range`, up to `bytes` in total but at least one.

@@ -1,4 +1,6 @@
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::contents::Contents;
 use super::error::LogError;
@@ -44,7 +46,7 @@ impl Tail {
         last.file.sync()?;
         let damaged = |reason| LogError::Damaged { file: name(last.number), reason };
         let place = usize::try_from(last.at).map_err(|_| LogError::TooLarge)? + frame::HEAD;
-        let mut contents = contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = contents.lock();
         record::read(records, place, |record| contents.take(record, last.number)).map_err(damaged)?;
         self.next += 1;
         last.at += size;
@@ -54,7 +56,7 @@ impl Tail {
     /// Begins the next file, with the facts that it must repeat and room for `size` more bytes. If that fails, the log
     /// continues in the current file.
     pub(super) fn begin(&mut self, size: u64, disk: &dyn Disk, contents: &Mutex<Contents>) -> Result<(), LogError> {
-        let mut contents = contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = contents.lock();
         let mut records = Vec::new();
         contents.facts().iter().try_for_each(|fact| record::change(&mut records, fact))?;
         let first = Frame::encode(self.next, &records)?;

@@ -1,10 +1,11 @@
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -110,7 +111,7 @@ impl LogWriter {
 
     /// Records the newest committed entry with the next write.
     pub(super) fn committed(&self, committed: Option<LogId>) {
-        *self.progress.committed.lock().unwrap_or_else(PoisonError::into_inner) = committed;
+        *self.progress.committed.lock() = committed;
     }
 
     /// Queues entries, and calls `done` when they are on the disk.
@@ -168,7 +169,7 @@ impl Write {
         }
         let newest = changes.iter().fold(progress.flushed.load(Ordering::Acquire), newest);
         // The other servers may have committed entries that are still queued here.
-        let mut committed = progress.committed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut committed = progress.committed.lock();
         let committed = committed.take_if(|committed| committed.index <= newest);
         Self { changes, committed, result: Ok(()), done, newest }
     }

@@ -1,5 +1,5 @@
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use icefield_api::{AuditFacts, ErrorBody, ErrorCode, ServerStatus, Stale, StateVersion, Status, Trouble};
 use icefield_client::{Http, HttpOptions, Keyring};
@@ -59,13 +59,13 @@ pub(crate) struct App {
     /// The HTTP client for the other servers.
     pub(crate) http: Http,
     /// Limits the entries about refused requests in the audit log.
-    pub(crate) throttle: std::sync::Mutex<RefusalThrottle>,
+    pub(crate) throttle: parking_lot::Mutex<RefusalThrottle>,
     /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
-    pub(crate) renewal_limits: std::sync::Mutex<RateLimits<Identity>>,
+    pub(crate) renewal_limits: parking_lot::Mutex<RateLimits<Identity>>,
     /// Limits the events about calls that the mesh does not allow.
-    pub(crate) denial_limits: std::sync::Mutex<super::DenialLimits>,
+    pub(crate) denial_limits: parking_lot::Mutex<super::DenialLimits>,
     /// Limits the checks that each node's reports about other nodes cause.
-    pub(crate) unreachable_limits: std::sync::Mutex<RateLimits<Name>>,
+    pub(crate) unreachable_limits: parking_lot::Mutex<RateLimits<Name>>,
     /// Limits the short requests of machines that are forwarded at once. Each needs a connection to the leader.
     pub(crate) forward_turns: tokio::sync::Semaphore,
     /// Limits the streams of heartbeats.
@@ -73,9 +73,9 @@ pub(crate) struct App {
     /// The names of pools that machines are joining under.
     pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.
-    pub(crate) secret_reads: std::sync::Mutex<SecretReads>,
+    pub(crate) secret_reads: parking_lot::Mutex<SecretReads>,
     /// Gives requests their dates.
-    pub(crate) request_clock: std::sync::Mutex<RequestClock>,
+    pub(crate) request_clock: parking_lot::Mutex<RequestClock>,
     /// Locked while a search for a better layout is running.
     pub(crate) search_lock: Arc<Mutex<()>>,
     /// Locked while a spec of several declarations is checked and put in force.
@@ -87,7 +87,7 @@ pub(crate) struct App {
     /// Locked while [`App::look_at_copy`] has a copy of the observations.
     pub(crate) copy_turn: Arc<Mutex<()>>,
     /// The orders in which nodes get recently requested closures from each other.
-    pub(crate) lineups: std::sync::Mutex<Lineups>,
+    pub(crate) lineups: parking_lot::Mutex<Lineups>,
     /// Decides which requests are let in.
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.
@@ -207,7 +207,7 @@ impl App {
         let now = self.clock.now();
         // If this server does not lead, the command is refused anyway.
         let Leader::Me(term) = *self.group.leader().borrow() else { return now };
-        let dates = || self.request_clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let dates = || self.request_clock.lock();
         let date = dates().date(term, now);
         match date {
             Some(date) => date,

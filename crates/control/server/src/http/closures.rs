@@ -1,4 +1,4 @@
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -39,7 +39,7 @@ pub(crate) async fn peers(
     let now = app.clock.now();
     let state = app.group.state().await;
     let recent = {
-        let mut lineups = app.lineups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lineups = app.lineups.lock();
         lineups.retain(|_, lineup| now - lineup.made_at < GOOD);
         // A node that got its replica since then has no place in it, and would fetch from the origin.
         let is_usable =
@@ -51,7 +51,7 @@ pub(crate) async fn peers(
         None => {
             let lineup = Arc::new(app.leading.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
             let kept = Lineup { made_at: now, version: state.version, distribution: Arc::clone(&lineup) };
-            app.lineups.lock().unwrap_or_else(PoisonError::into_inner).insert(hash, kept);
+            app.lineups.lock().insert(hash, kept);
             lineup
         }
     };

@@ -1,4 +1,4 @@
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
@@ -8,8 +8,8 @@ use icefield_cluster::access::Credentials;
 use icefield_cluster::state::{Author, JoinRecord, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep};
 use icefield_cluster::{Applied, Command};
 use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
-use icefield_spec::{MachineFacts, Revision, Timestamp};
 use icefield_secrets::VaultError;
+use icefield_spec::{MachineFacts, Revision, Timestamp};
 
 use super::app::{App, settle};
 use super::body::JsonBody;
@@ -107,7 +107,7 @@ pub(crate) async fn renew(
     let chain = request.map(|request| issue(&app, &state, &request, &identity, (now, first))).transpose()?;
     let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: chain.key() });
     if renewal.is_some() || !state.trust.knows(&identity, authority, has) {
-        if !app.renewal_limits.lock().unwrap_or_else(PoisonError::into_inner).take(&identity, now) {
+        if !app.renewal_limits.lock().take(&identity, now) {
             return Err(Failure::new(ErrorCode::Overloaded, format!("{identity} tells of its certificate too often")));
         }
         // Renewals of servers are written into the audit log. There are few of them, and a false server could do the

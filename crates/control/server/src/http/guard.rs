@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::sync::PoisonError;
 
 use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
@@ -165,7 +164,7 @@ pub(super) fn audit_refusal(app: &Arc<App>, rejection: &Rejection, author: Autho
         Rejection::Forbidden(message) => (message, author.who.clone()),
         Rejection::Invalid(message) => (message, format!("{}, invalid input", author.who)),
     };
-    let mut throttle = app.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut throttle = app.throttle.lock();
     let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };
     let more = match held_back {
         0 => String::new(),

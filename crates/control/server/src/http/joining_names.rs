@@ -1,9 +1,9 @@
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use icefield_cluster::state::TrustRefusal;
 use icefield_raft::Group;
 use icefield_spec::Name;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The names of pools that machines are joining under at the moment.
 ///
@@ -34,7 +34,7 @@ impl JoiningNames {
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeSet<Name>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 }
 

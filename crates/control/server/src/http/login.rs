@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -16,6 +16,7 @@ use icefield_cluster::state::{Author, Secret, SsoSession, TrustStep, UserRecord}
 use icefield_listen::network;
 use icefield_pki::UserToken;
 use icefield_spec::{Name, Revision, SSO_CLIENT_SECRET};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ impl Logins {
     /// Counts a request from the IP address `from`, or refuses it.
     fn admit(&self, from: &str) -> Result<(), Failure> {
         let source = network(from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         recent.retain(|(at, _)| at.elapsed() < Self::WINDOW);
         let own = recent.iter().filter(|(_, other)| *other == source).count();
         if recent.len() >= Self::MAX_IN_TOTAL || own >= Self::MAX_PER_NETWORK {

@@ -1,6 +1,6 @@
 //! The certificates of services, and the events about calls that the mesh does not allow.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -12,6 +12,7 @@ use icefield_cluster::state::SecretId;
 use icefield_cluster::{Rate, RateLimits};
 use icefield_pki::{Authority, Bundle};
 use icefield_spec::{DeniedCall, Millis, Name, ServiceName, Timestamp};
+use parking_lot::Mutex;
 
 use super::app::{App, name};
 use super::body::JsonBody;
@@ -77,7 +78,7 @@ pub(crate) async fn denied(
         let Some(advice) = mesh.map(|mesh| call.advice(mesh.report_only)).filter(|advice| advice.len() < 1_000) else {
             continue;
         };
-        if app.denial_limits.lock().unwrap_or_else(PoisonError::into_inner).take(call, app.clock.now()) {
+        if app.denial_limits.lock().take(call, app.clock.now()) {
             add_event(&app, EventKind::Mesh, format!("service {}", call.service), advice).await;
         }
     }

@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use icefield_spec::Name;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// The streams of heartbeats that this server goes on answering: at most one for each node.
@@ -27,7 +28,7 @@ impl OpenStreams {
     }
 
     fn places(&self) -> MutexGuard<'_, BTreeMap<Name, oneshot::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The check of an agent's report that another node's machine no longer answers.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -39,7 +39,7 @@ pub(crate) async fn report(
     let (witnesses, state) = (witnesses.await?, app.group.state().await);
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
     let Some((witnesses, address)) = witnesses.zip(address) else { return Ok(Json(Reach::Unknown)) };
-    if !app.unreachable_limits.lock().unwrap_or_else(PoisonError::into_inner).take(&watcher, since) {
+    if !app.unreachable_limits.lock().take(&watcher, since) {
         return Err(Failure::overloaded(format!("{watcher} reports unreachable nodes too often")));
     }
     let patience = waited.clamp(PATIENCE.0, PATIENCE.1);

@@ -1,5 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -13,11 +13,11 @@ use icefield_cluster::access::{Caller, NewSecretRead};
 use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, view};
 use icefield_pki::SiteCertificate;
+use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
     DeclarationName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
     is_reserved_secret,
 };
-use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use serde::Deserialize;
 
 use super::app::{App, name, settle};
@@ -269,7 +269,7 @@ pub(crate) async fn of_node(
 async fn note_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
     /// The maximum number of secrets that are named in one entry.
     const NAMED: usize = 20;
-    let reads = || app.secret_reads.lock().unwrap_or_else(PoisonError::into_inner);
+    let reads = || app.secret_reads.lock();
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
     let Some(NewSecretRead { versions, held_back }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));

@@ -2,7 +2,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -20,6 +20,7 @@ use icefield_cluster::access::{Credentials, Peer};
 use icefield_listen::{Answers, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
 use icefield_pki::{Identity, LocalToken};
 use icefield_raft::Rpc;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -98,7 +99,7 @@ impl Host for RouterService {
     type Body = Body;
 
     fn crowd_runtime(&self, address: IpAddr) -> Option<&Handle> {
-        self.crowd.as_ref().filter(|_| !self.servers.lock().unwrap_or_else(PoisonError::into_inner).contains(&address))
+        self.crowd.as_ref().filter(|_| !self.servers.lock().contains(&address))
     }
 
     fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
@@ -111,7 +112,7 @@ impl Host for RouterService {
         // for known machines.
         let member = chain.as_ref().zip(self.keyring.as_ref()).and_then(|(chain, keyring)| keyring.member(chain));
         if let Some(Identity::Server(_)) = member {
-            let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut servers = self.servers.lock();
             servers.retain(|known| *known != address);
             servers.push_back(address);
             if servers.len() > SERVER_ADDRESSES {

@@ -1,5 +1,7 @@
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::requester::Requester;
 
@@ -139,7 +141,7 @@ impl Drop for Share {
 }
 
 fn lock(held: &Mutex<Usage>) -> MutexGuard<'_, Usage> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
+    held.lock()
 }
 
 #[cfg(test)]

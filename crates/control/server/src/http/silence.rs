@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Decides when to log that another server does not answer, and that it answers again: only once each, although the
 /// server is asked several times a second.
@@ -19,13 +20,13 @@ impl SilenceLog {
 
     /// Records that `server` has answered. Returns true if its silence was logged.
     pub(super) fn answered(&self, server: &str) -> bool {
-        let mut silent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silent = self.0.lock();
         silent.remove(server).is_some_and(|silent| silent.is_logged)
     }
 
     /// Records at `now` that `server` has not answered. Returns true if that must be logged.
     pub(super) fn missed(&self, server: &str, now: Instant) -> bool {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let silent = all.entry(server.to_owned()).or_insert(SilentPeer { since: now, is_logged: false });
         let is_news = !silent.is_logged && now.duration_since(silent.since) >= Self::PATIENCE;
         silent.is_logged |= is_news;

@@ -23,8 +23,8 @@ mod traces;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use icefield_api::{Condition, EventKind, Line, Severity};
 use icefield_cluster::Command;
@@ -32,6 +32,7 @@ use icefield_cluster::observe::FindingSource;
 use icefield_metrics::recorder::{NodeLoad, Recorder};
 use icefield_raft::Leader;
 use icefield_spec::{Name, ServiceName, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::alerts::run_program;
@@ -80,19 +81,15 @@ pub(crate) struct Latest {
     pub(crate) alerts: BTreeMap<ServiceName, Severity>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Monitoring {
     /// Locks the reports of the nodes' hardware in the step that is under way.
     pub(crate) fn hardware(&self) -> MutexGuard<'_, risks::HardwareReports> {
-        lock(&self.hardware)
+        self.hardware.lock()
     }
 
     /// Notes that the clock of `node` showed `theirs` in a sample that has arrived at `ours`.
     pub(crate) fn compare_clock(&self, node: &Name, theirs: Timestamp, ours: Timestamp) {
-        let mut skews = lock(&self.clock_skews);
+        let mut skews = self.clock_skews.lock();
         skews.remove(node);
         skews.extend(symptoms::clock_skew(node, theirs, ours).map(|condition| (node.clone(), condition)));
     }
@@ -119,12 +116,12 @@ impl Monitoring {
 
     /// Locks the samples of the step that is under way.
     pub(crate) fn recorder(&self) -> MutexGuard<'_, Recorder> {
-        lock(&self.recorder)
+        self.recorder.lock()
     }
 
     /// Returns the results of the last step.
     pub(crate) fn latest(&self) -> Arc<Latest> {
-        Arc::clone(&lock(&self.latest))
+        Arc::clone(&self.latest.lock())
     }
 }
 
@@ -149,11 +146,11 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = probes::watch_secrets(&app) => {}
                 () = rebalance::run(&app) => {}
             }
-            (*app.monitoring.recorder(), *lock(&app.monitoring.latest)) = Default::default();
-            lock(&app.monitoring.autoscalers).clear();
-            lock(&app.monitoring.clock_skews).clear();
-            (*lock(&app.monitoring.risks), *app.monitoring.hardware()) = Default::default();
-            (*lock(&app.monitoring.uses), *lock(&app.monitoring.traffic)) = Default::default();
+            (*app.monitoring.recorder(), *app.monitoring.latest.lock()) = Default::default();
+            app.monitoring.autoscalers.lock().clear();
+            app.monitoring.clock_skews.lock().clear();
+            (*app.monitoring.risks.lock(), *app.monitoring.hardware()) = Default::default();
+            (*app.monitoring.uses.lock(), *app.monitoring.traffic.lock()) = Default::default();
         }
     };
     tokio::join!(lead, copy::run(&app), alerts::watch_quorum(&app));

@@ -12,8 +12,8 @@ use icefield_cluster::observe::FindingSource;
 use icefield_cluster::state::SecretId;
 use icefield_cluster::{State, view};
 use icefield_pki::SiteCertificate;
-use icefield_spec::{Gateway, GatewayTls, IssuedCertificates, Name, ServiceName, Timestamp};
 use icefield_secrets::ClusterKey;
+use icefield_spec::{Gateway, GatewayTls, IssuedCertificates, Name, ServiceName, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use super::set_findings;

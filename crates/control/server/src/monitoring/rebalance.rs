@@ -6,27 +6,27 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
+use icefield_autoscale::seconds;
 use icefield_cluster::State;
 use icefield_cluster::reconcile::Outlook;
-use icefield_autoscale::seconds;
 use icefield_spec::{Millis, RebalanceRule, ServiceName};
 
 use super::autoscale::most_replicas;
-use super::{lock, now};
+use super::now;
 use crate::http::{App, Failure, blocking, rebalance};
 
 /// Returns the measured use of the services, and the further replicas that they are expected to need within `ahead`.
 pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<Outlook, Failure> {
     let service = |name: &ServiceName| state.spec.as_ref()?.services.get(name);
     let usage = {
-        let uses = lock(&app.monitoring.uses);
+        let uses = app.monitoring.uses.lock();
         uses.iter()
             .filter(|(name, _)| service(name).is_some())
             .map(|(name, own)| (name.clone(), own.used.cpu))
             .collect()
     };
     let growing: Vec<_> = {
-        let autoscalers = lock(&app.monitoring.autoscalers);
+        let autoscalers = app.monitoring.autoscalers.lock();
         // A service whose number is only proposed, or was set by hand, will not grow into the room.
         let acting = autoscalers.iter().filter(|(name, own)| !own.auto.recommend && state.scales.get(name).is_none());
         acting.filter_map(|(name, own)| Some((name.clone(), own.clone(), service(name)?.replicas))).collect()

@@ -13,7 +13,7 @@ use icefield_spec::{ServiceName, Spec, Telemetry};
 
 use super::objectives::Objectives;
 use super::symptoms::ErrorRates;
-use super::{Latest, autoscale, lock, now, set_findings, sizes};
+use super::{Latest, autoscale, now, set_findings, sizes};
 use crate::http::App;
 
 /// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
@@ -63,7 +63,7 @@ async fn record(
     let state = app.state().await.ok()?;
     let spec = Arc::clone(state.spec.as_ref()?);
     let status = app.status(Arc::clone(&state)).await.ok()?;
-    lock(&app.monitoring.clock_skews).retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
+    app.monitoring.clock_skews.lock().retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
     let late = app.leading.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let (declared, before, own) = (Arc::clone(&spec), app.monitoring.latest(), Arc::clone(app));
     let (mut frame, requests, decided) = blocking(move || {
@@ -71,8 +71,8 @@ async fn record(
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
         let mut decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
         decided.sizes = sizes::near_limits(&state, &frame);
-        decided.risks = lock(&own.monitoring.risks).step(&state, &status.nodes, &hardware, &late, time.0);
-        decided.traffic = lock(&own.monitoring.traffic).step(&state, std::mem::take(&mut frame.traffic));
+        decided.risks = own.monitoring.risks.lock().step(&state, &status.nodes, &hardware, &late, time.0);
+        decided.traffic = own.monitoring.traffic.lock().step(&state, std::mem::take(&mut frame.traffic));
         (frame, requests, decided)
     })
     .await
@@ -86,10 +86,10 @@ async fn record(
     }
     let mut conditions = objectives.judge(app, spec).await;
     conditions.extend(error_rates.step(&routed, time.1));
-    conditions.extend(lock(&app.monitoring.clock_skews).values().cloned());
+    conditions.extend(app.monitoring.clock_skews.lock().values().cloned());
     set_findings(app, FindingSource::Metrics, conditions).await;
     let alerts = objectives.by_service();
-    *lock(&app.monitoring.latest) = Arc::new(Latest { loads, problems, requests, alerts });
+    *app.monitoring.latest.lock() = Arc::new(Latest { loads, problems, requests, alerts });
     Some(values)
 }
 

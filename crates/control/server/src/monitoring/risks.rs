@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{FailureSign, Hardware, NodeState, NodeStatus, Risk};
-use icefield_cluster::State;
 use icefield_autoscale::{Member, Risks};
+use icefield_cluster::State;
 use icefield_spec::{Name, Timestamp};
 
 /// The milliseconds by which a clock may differ from the median of all. A sample may take a while to arrive.

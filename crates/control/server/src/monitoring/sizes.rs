@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use icefield_api::{SizeReason, Sizing};
+use icefield_autoscale::overload::Load;
+use icefield_autoscale::seconds;
+use icefield_autoscale::size::{self, FleetDay};
 use icefield_cluster::state::SizeChange;
 use icefield_cluster::{Command, State, view};
 use icefield_metrics::history::{DAY, History, HistoryError, Points};
 use icefield_metrics::recorder::{Frame, Subject};
 use icefield_raft::blocking;
-use icefield_autoscale::overload::Load;
-use icefield_autoscale::seconds;
-use icefield_autoscale::size::{self, FleetDay};
 use icefield_spec::{Cpu, Millis, Name, ServiceName, Size, Unit};
 
-use super::{Monitoring, lock, now};
+use super::{Monitoring, now};
 use crate::http::App;
 
 /// The most intervals of a day.
@@ -83,7 +83,7 @@ fn proposal(unit: &Unit, known: &MeasuredUse, present: Size) -> Size {
 impl Monitoring {
     /// Returns the size of a service with `unit` beside its use; `None` if it is fixed and there is nothing to propose yet.
     pub(crate) fn sizing(&self, state: &State, service: &ServiceName, unit: &Unit) -> Option<Sizing> {
-        let known = lock(&self.uses).get(service).copied();
+        let known = self.uses.lock().get(service).copied();
         let proven = known.filter(|known| known.is_proven(day_of(unit)));
         let sizing = (proven.is_some() || unit.autosize.is_some()).then(|| view::sizing(state, service, unit))?;
         Some(Sizing {
@@ -160,7 +160,7 @@ async fn pass(app: &App) -> Option<()> {
         (uses, loads, changes)
     });
     let (uses, loads, changes) = judged.await.ok()?;
-    *lock(&app.monitoring.uses) = uses;
+    *app.monitoring.uses.lock() = uses;
     app.leading.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
     if !changes.is_empty() {
         app.group.propose(Command::Resize { at: app.clock.now(), changes }).await.ok()?;

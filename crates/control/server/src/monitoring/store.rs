@@ -1,12 +1,12 @@
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use icefield_api::ErrorCode;
 use icefield_metrics::history::{History, HistoryError};
 use icefield_raft::blocking;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::lock;
 use crate::http::Failure;
 
 /// The history in a server's folder. It is opened when it is needed, and opened again after a failure. A damaged one is removed,
@@ -40,7 +40,7 @@ impl HistoryStore {
     ) -> Option<T> {
         let (open, path) = (Arc::clone(&self.open), self.path.clone());
         let worked = blocking(move || {
-            let history = match &mut *lock(&open) {
+            let history = match &mut *open.lock() {
                 Some(history) => Arc::clone(history),
                 closed => Arc::clone(closed.insert(Arc::new(History::open(&path)?))),
             };
@@ -57,7 +57,7 @@ impl HistoryStore {
         };
         let (open, path) = (Arc::clone(&self.open), self.path.clone());
         let closed = blocking(move || {
-            let mut open = lock(&open);
+            let mut open = open.lock();
             if is_damaged && std::fs::remove_file(&path).is_ok() {
                 tracing::warn!(path = %path.display(), "the history was damaged, and is copied anew from the other servers");
             }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use icefield_api::{PlanReport, ReplicaState, RolloutState, ServiceStatus, TraceParent};
@@ -11,9 +11,9 @@ use icefield_cluster::{State, view};
 use icefield_metrics::otlp::{FinishedSpan, encode_spans};
 use icefield_placement::ReplicaId;
 use icefield_spec::{HttpEndpoint, Millis, Name, Revision, ServiceName, Spec, Timestamp};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::lock;
 use super::outside::collector_url;
 use crate::http::App;
 
@@ -66,7 +66,7 @@ impl Traces {
         let root = TraceParent { trace: parent.map_or(trace | 1, |parent| parent.trace), span: span | 1 };
         let trace =
             Arc::new(Trace { root, parent: parent.map(|parent| parent.span), began, collector, services, before });
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|other| other.strong_count() > 0);
         (all.len() < TRACES).then(|| all.push(Arc::downgrade(&trace)))?;
         Some(trace)
@@ -74,7 +74,7 @@ impl Traces {
 
     /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's plan, if it has replicas that are traced.
     pub(crate) fn of_node(&self, state: &State, node: &Name) -> Option<String> {
-        let traces: Vec<Arc<Trace>> = lock(&self.0).iter().rev().filter_map(Weak::upgrade).collect();
+        let traces: Vec<Arc<Trace>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
         traces.first()?;
         let spans = state.placed.on_node(node.as_str()).filter_map(|(replica, placed)| {
             let trace = traces.iter().find(|trace| trace.services.contains(&replica.service))?;

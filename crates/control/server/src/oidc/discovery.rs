@@ -1,7 +1,7 @@
 //! The endpoints and signing keys of providers (OpenID Connect Discovery 1.0).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::is_secure_url;
@@ -40,7 +40,7 @@ pub(crate) struct Metadata {
 
 /// A cache of metadata, by issuer URL. Each has its own lock, so a provider that hangs delays no other.
 #[derive(Default)]
-pub(crate) struct Discovery(std::sync::Mutex<BTreeMap<String, Arc<Mutex<Cached>>>>);
+pub(crate) struct Discovery(parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Cached>>>>);
 
 #[derive(Default)]
 struct Cached {
@@ -60,7 +60,7 @@ impl Discovery {
     }
 
     async fn not_older_than(&self, age: Duration, http: &Outside, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
-        let entry = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(issuer.into()).or_default());
+        let entry = Arc::clone(self.0.lock().entry(issuer.into()).or_default());
         let mut cached = entry.lock().await;
         if let Some((_, metadata)) = cached.metadata.as_ref().filter(|(at, _)| at.elapsed() < age) {
             return Ok(Arc::clone(metadata));

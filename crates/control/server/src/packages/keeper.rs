@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -10,6 +10,7 @@ use icefield_api::ClosureManifest;
 use icefield_cache::{FolderError, Packages, PathHash, Source, StoreDir, StorePath, manifest_narinfos};
 use icefield_client::Http;
 use icefield_raft::{Group, Seat, blocking};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -59,7 +60,7 @@ impl PackageKeeper {
 
     /// Returns the recent uploads of tenants.
     pub(crate) fn uploads(&self) -> MutexGuard<'_, Uploads> {
-        self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.uploads.lock()
     }
 
     /// Fetches missing packages and removes old ones, for as long as the future is awaited.

@@ -1,7 +1,7 @@
 //! The table of endpoints that this server's agents watch: computed on the leader, and copied from it elsewhere.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::EndpointWatch;
@@ -10,10 +10,10 @@ use icefield_client::Client;
 use icefield_cluster::{EndpointTable, PreparedNews, State, view};
 use icefield_raft::{Leader, Member, blocking};
 use icefield_spec::{Millis, ServiceName};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::lock;
 use super::waiters::Waiters;
 use crate::http::{App, Failure, LONGEST_OF_AGENTS};
 
@@ -59,7 +59,7 @@ impl EndpointFeed {
         let table = self.table.borrow();
         let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
         watch.services.retain(|service, _| state.services.contains_key(service) || is_listed(service));
-        let (mut wanted, now) = (lock(&self.wanted), Instant::now());
+        let (mut wanted, now) = (self.wanted.lock(), Instant::now());
         let mut is_new = false;
         for service in watch.services.keys() {
             is_new |= wanted.insert(service.clone(), now).is_none();
@@ -71,7 +71,7 @@ impl EndpointFeed {
 
     /// Returns the services that requests have asked for lately, and drops the others from `table`.
     fn still_wanted(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
-        let mut wanted = lock(&self.wanted);
+        let mut wanted = self.wanted.lock();
         wanted.retain(|_, asked| asked.elapsed() < KEPT);
         if !table.is_on_demand() {
             return table.names().clone();

@@ -11,7 +11,7 @@ mod queue;
 mod vouched;
 mod waiters;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::runtimes::Runtimes;
@@ -21,6 +21,7 @@ use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
 use icefield_raft::Leader;
 use icefield_spec::Name;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -51,10 +52,6 @@ const GATHER: Duration = Duration::from_millis(40);
 const BUSY: usize = 6;
 /// The pause after a batch has failed.
 const PAUSE: Duration = Duration::from_millis(20);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl Relay {
     /// Starts the tasks. The batches go to the leader by `http`. Work that grows with the fleet runs with the crowd.
@@ -96,7 +93,7 @@ impl Relay {
         if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
             return None;
         }
-        let reply = lock(&self.vouched).hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
+        let reply = self.vouched.lock().hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
         let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
         Some(HeartbeatReply {
             generation: reply.generation.max(record.generation),
@@ -119,7 +116,7 @@ async fn longest_wait(app: &App) -> Option<Duration> {
 async fn pass_on_leases(app: Arc<App>, http: Http) {
     let Relay { leases, vouched, .. } = &app.relay;
     loop {
-        if lock(vouched).is_empty() {
+        if vouched.lock().is_empty() {
             leases.filled().await;
         } else {
             // A batch without messages is due too, because it renews the leases of the vouched nodes.
@@ -129,11 +126,11 @@ async fn pass_on_leases(app: Arc<App>, http: Http) {
         let (messages, pending) = leases.take();
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
-        let mut batch = RelayBatch { vouching: Some(lock(vouched).statement(Instant::now())), messages };
+        let mut batch = RelayBatch { vouching: Some(vouched.lock().statement(Instant::now())), messages };
         let answer = send(&app, &http, &leader, &mut batch).await;
         match &answer {
-            Ok(answer) => lock(vouched).accept(leader, confirmed, answer, Instant::now()),
-            Err(_) => *lock(vouched) = VouchedNodes::default(),
+            Ok(answer) => vouched.lock().accept(leader, confirmed, answer, Instant::now()),
+            Err(_) => *vouched.lock() = VouchedNodes::default(),
         }
         finish(&app, leases, batch, pending, answer).await;
     }

@@ -1,13 +1,12 @@
 use std::collections::{HashMap, VecDeque};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use icefield_api::{NodeAnswer, NodeMessage};
 use icefield_spec::Name;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::lock;
 use crate::http::Failure;
 
 /// Messages that wait for the next batch. Those that come while one is under way share the next, so the leader's speed sets the rate.
@@ -72,7 +71,7 @@ impl MessageQueue {
         message: NodeMessage,
         bytes: usize,
     ) -> Result<oneshot::Receiver<Result<NodeAnswer, Failure>>, Failure> {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let longest = if matches!(message, NodeMessage::Sample(_)) { Self::LONGEST / 4 } else { Self::LONGEST };
         let is_long = content.messages.len() >= Self::BATCH.0 / 4
             && content.messages.front().is_some_and(|(_, oldest)| oldest.since.elapsed() > longest);
@@ -92,20 +91,20 @@ impl MessageQueue {
 
     /// Returns true if the next batch would be full.
     pub(super) fn has_whole_batch(&self) -> bool {
-        let content = lock(&self.content);
+        let content = self.content.lock();
         content.messages.len() >= Self::BATCH.0 || content.bytes >= Self::BATCH.1
     }
 
     /// Waits until there is a message.
     pub(super) async fn filled(&self) {
-        while lock(&self.content).messages.is_empty() {
+        while self.content.lock().messages.is_empty() {
             self.filled.notified().await;
         }
     }
 
     /// Takes the next batch, without the messages of agents that have given up.
     pub(super) fn take(&self) -> (Vec<(Name, NodeMessage)>, Vec<Pending>) {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let (mut messages, mut all, mut bytes) = (Vec::new(), Vec::new(), 0);
         while content.messages.front().is_some_and(|(_, next)| all.is_empty() || bytes + next.bytes <= Self::BATCH.1)
             && all.len() < Self::BATCH.0
@@ -129,7 +128,7 @@ impl MessageQueue {
         patience: Duration,
         failure: impl Fn() -> Failure,
     ) {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         for pending in all.into_iter().rev() {
             match messages.pop().filter(|_| pending.since.elapsed() < patience) {
                 Some(message) => {

@@ -1,9 +1,7 @@
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-
-use super::lock;
 
 /// Requests that wait until a value of type `T` has news for them. A key of type `K` names the part that each waits for.
 ///
@@ -34,7 +32,7 @@ impl<K: Ord + Clone, T> Waiters<K, T> {
     /// Adds a waiter. The caller must check the present value afterwards, because only later ones wake it.
     pub(crate) fn add(&self, key: K, has_news: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
         let (wake, woken) = oneshot::channel();
-        let mut list = lock(&self.0);
+        let mut list = self.0.lock();
         list.next += 1;
         let id = (key, list.next);
         list.all.insert(id.clone(), (Box::new(has_news), wake));
@@ -44,7 +42,7 @@ impl<K: Ord + Clone, T> Waiters<K, T> {
     /// Wakes the waiters of `key` for which `value` has news, and returns their number.
     pub(super) fn wake(&self, key: &K, value: &T) -> usize {
         let own = (key.clone(), 0)..=(key.clone(), u64::MAX);
-        let due: Vec<_> = lock(&self.0).all.extract_if(own, |_, (has_news, _)| has_news(value)).collect();
+        let due: Vec<_> = self.0.lock().all.extract_if(own, |_, (has_news, _)| has_news(value)).collect();
         due.into_iter().filter_map(|(_, (_, wake))| wake.send(()).ok()).count()
     }
 }
@@ -58,6 +56,6 @@ impl<K: Ord, T> Waiter<'_, K, T> {
 
 impl<K: Ord, T> Drop for Waiter<'_, K, T> {
     fn drop(&mut self) {
-        lock(&self.list.0).all.remove(&self.id);
+        self.list.0.lock().all.remove(&self.id);
     }
 }

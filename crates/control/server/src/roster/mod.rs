@@ -5,13 +5,14 @@
 mod moved;
 mod search;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use icefield_api::{KnownServer, LogIndex};
 use icefield_cluster::State;
 use icefield_pki::{Identity, KeyPin};
 use icefield_raft::Group;
 use icefield_spec::{Name, Revision, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 pub use self::moved::stay_known;
@@ -92,7 +93,7 @@ struct PeerAnswers {
 
 impl PeerReports {
     fn heard(&self) -> MutexGuard<'_, PeerAnswers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Stores the list of servers as of the change of members with this log index.

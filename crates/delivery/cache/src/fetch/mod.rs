@@ -10,11 +10,12 @@ mod source;
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -162,7 +163,7 @@ impl Fetcher {
     /// Sets the narinfos of paths, which the caller vouches for. Sources then only supply NARs with these hashes.
     pub fn pin(&self, narinfos: impl IntoIterator<Item = NarInfo>) {
         let by_hash = narinfos.into_iter().map(|info| (info.path.hash(), Arc::new(info)));
-        self.pinned.lock().unwrap_or_else(PoisonError::into_inner).extend(by_hash);
+        self.pinned.lock().extend(by_hash);
     }
 
     /// Returns the folder that keeps the fetched paths.
@@ -172,14 +173,14 @@ impl Fetcher {
 
     /// Returns the misbehaviour of sources that was noticed since the last call.
     pub fn complaints(&self) -> Vec<String> {
-        std::mem::take(&mut self.complaints.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.complaints.lock())
     }
 
     /// Records that a source has sent something wrong. If it is a peer, it is not asked for a while.
     fn complain(&self, source: &Source, path: &str, problem: &str) {
         tracing::warn!(source = source.url(), path, "{problem}");
         source.back_off();
-        let mut complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut complaints = self.complaints.lock();
         if complaints.len() < COMPLAINTS {
             complaints.push(format!("{}: {path}: {problem}", source.url()));
         }
@@ -213,7 +214,7 @@ impl Fetcher {
         if let Ok(Some(kept)) = self.folder.narinfo(hash) {
             return Ok(Some(Arc::clone(&kept.info)));
         }
-        if let Some(info) = self.pinned.lock().unwrap_or_else(PoisonError::into_inner).get(&hash) {
+        if let Some(info) = self.pinned.lock().get(&hash) {
             return Ok(Some(Arc::clone(info)));
         }
         Ok(self.find(hash, via).await?.map(|found| found.info))
@@ -223,19 +224,19 @@ impl Fetcher {
         if self.is_loop(via) {
             return self.ask(hash, self.upstreams.clone(), None).await;
         }
-        if let Some((at, found)) = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&hash)
+        if let Some((at, found)) = self.known.lock().get(&hash)
             && at.elapsed() < if found.is_some() { POSITIVE_TTL } else { NEGATIVE_TTL }
         {
             return Ok(found.clone());
         }
         let lookup = {
-            let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut lookups = self.lookups.lock();
             let ask = || {
                 let this = Arc::clone(self);
                 let via = self.extended_via(via);
                 let ask = async move {
                     let found = this.ask(hash, this.sources(hash), via).await;
-                    this.lookups.lock().unwrap_or_else(PoisonError::into_inner).remove(&hash);
+                    this.lookups.lock().remove(&hash);
                     if let Ok(found) = &found {
                         this.remember(hash, found.clone());
                     }
@@ -253,7 +254,7 @@ impl Fetcher {
     }
 
     fn remember(&self, hash: PathHash, found: Option<LocatedPath>) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if known.len() >= REMEMBERED {
             known.clear();
         }
@@ -333,9 +334,9 @@ impl Fetcher {
         if self.is_loop(via) {
             return Err(FetchError::Sources("the peers ask each other for it".into()));
         }
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).and_then(|one| one.1.clone());
+        let known = self.known.lock().get(&hash).and_then(|one| one.1.clone());
         let download = {
-            let mut downloads = self.downloads.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut downloads = self.downloads.lock();
             let begin = || {
                 let mut sources = self.sources(hash);
                 // The source whose narinfo was accepted is asked first.
@@ -349,7 +350,7 @@ impl Fetcher {
                 let via = self.extended_via(via);
                 tokio::spawn(async move {
                     running.run(&this, sources, via).await;
-                    this.downloads.lock().unwrap_or_else(PoisonError::into_inner).remove(&hash);
+                    this.downloads.lock().remove(&hash);
                 });
                 download
             };

@@ -1,8 +1,7 @@
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use icefield_client::{Http, send_untrusted};
+use parking_lot::Mutex;
 use reqwest::header::{CONTENT_RANGE, RANGE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
@@ -100,7 +99,7 @@ impl Source {
     }
 
     fn avoid_for(&self, time: Duration) {
-        *self.avoided_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + time);
+        *self.avoided_until.lock() = Some(Instant::now() + time);
     }
 
     pub(super) fn url(&self) -> &str {
@@ -108,7 +107,7 @@ impl Source {
     }
 
     async fn get(&self, path: &str, via: Option<&str>, from: u64) -> Result<Response, String> {
-        let down = *self.avoided_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let down = *self.avoided_until.lock();
         if down.is_some_and(|until| Instant::now() < until) {
             return Err("it has failed a moment ago".into());
         }

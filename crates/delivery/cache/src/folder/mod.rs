@@ -22,11 +22,12 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use hyper::header::HeaderValue;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 
 pub(crate) use self::draft::Draft;
@@ -209,7 +210,7 @@ impl Folder {
             Err(error) => return Err(error),
         };
         let stamp = Stamp::from(&metadata);
-        let known = self.remembered.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
+        let known = self.remembered.lock().get(&hash).cloned();
         if let Some(known) = known.filter(|known| known.stamp == stamp) {
             return Ok(Some(known));
         }
@@ -225,7 +226,7 @@ impl Folder {
             return Err(damaged(format!("it is of {}", info.store_dir.join(&info.path))));
         }
         let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp, response: OnceLock::new() });
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = self.remembered.lock();
         if remembered.len() >= REMEMBERED {
             remembered.clear();
         }
@@ -266,12 +267,12 @@ impl Folder {
 
     /// True if a file's hash was verified and the file has not changed since.
     pub(crate) fn is_verified(&self, name: &str, stamp: Stamp) -> bool {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner).get(name) == Some(&stamp)
+        self.verified.lock().get(name) == Some(&stamp)
     }
 
     /// Records that a file's hash was verified.
     pub(crate) fn note_verified(&self, name: &str, stamp: Stamp) {
-        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verified = self.verified.lock();
         if verified.len() >= REMEMBERED {
             verified.clear();
         }
@@ -346,7 +347,7 @@ impl Folder {
 
     /// Keeps other threads from publishing paths until the returned guard is dropped.
     pub(crate) fn publishing(&self) -> MutexGuard<'_, ()> {
-        self.publishing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.publishing.lock()
     }
 
     /// Publishes a path: moves its NAR from `nar` to its place, if `nar` is given, and then writes its narinfo. All

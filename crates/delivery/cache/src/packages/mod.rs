@@ -12,8 +12,10 @@ mod unpacked;
 use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
 
 pub use self::closures::manifest_narinfos;
 pub use self::receive::ReceiveError;

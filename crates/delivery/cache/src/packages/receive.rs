@@ -1,7 +1,6 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use icefield_fs::untrusted::remove_tree;
@@ -61,7 +60,7 @@ impl Packages {
         at: u64,
         part: &[u8],
     ) -> Result<u64, ReceiveError> {
-        let _alone = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.receiving.lock();
         if size > LARGEST_PACKAGE {
             return Err(ReceiveError::TooLarge(LARGEST_PACKAGE));
         }

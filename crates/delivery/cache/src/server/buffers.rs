@@ -1,6 +1,7 @@
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// The number of bytes that are read from a file at a time.
 pub(super) const PIECE: usize = 256 << 10;
@@ -19,7 +20,7 @@ struct Piece {
 impl Buffers {
     /// Returns a buffer of [`PIECE`] bytes.
     pub(super) fn take(&self) -> Vec<u8> {
-        let free = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let free = self.0.lock().pop();
         free.unwrap_or_else(|| vec![0; PIECE])
     }
 
@@ -38,7 +39,7 @@ impl AsRef<[u8]> for Piece {
 impl Drop for Piece {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.buffer);
-        self.home.0.lock().unwrap_or_else(PoisonError::into_inner).push(buffer);
+        self.home.0.lock().push(buffer);
     }
 }
 

@@ -1,6 +1,7 @@
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::Limits;
@@ -32,7 +33,7 @@ impl ClientLimitTable {
 
     /// Returns the limits that this client's connections share.
     pub(super) fn find(&self, name: &str) -> Arc<ClientLimits> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(client) = known.get(name).and_then(Weak::upgrade) {
             return client;
         }
@@ -59,6 +60,6 @@ mod tests {
         drop(held);
         drop((first, second, other));
         clients.find("n3");
-        assert_eq!(clients.known.lock().unwrap().len(), 1, "those who are gone are forgotten");
+        assert_eq!(clients.known.lock().len(), 1, "those who are gone are forgotten");
     }
 }

@@ -10,9 +10,10 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use self::index::Index;
@@ -70,8 +71,8 @@ impl NixStore {
 
     /// Drops everything that is kept in memory.
     pub(crate) fn forget(&self) {
-        *self.index.lock().unwrap_or_else(PoisonError::into_inner) = Index::default();
-        *self.remembered.lock().unwrap_or_else(PoisonError::into_inner) = HashMap::new();
+        *self.index.lock() = Index::default();
+        *self.remembered.lock() = HashMap::new();
     }
 
     /// Returns these paths and everything that they need, as far as the store has them.
@@ -86,7 +87,7 @@ impl NixStore {
 
     /// True if there is a file or folder with this hash. It may be incomplete.
     pub(crate) fn may_have(&self, hash: PathHash) -> bool {
-        let found = self.index.lock().unwrap_or_else(PoisonError::into_inner).find(&self.real, hash);
+        let found = self.index.lock().find(&self.real, hash);
         found.is_ok_and(|found| found.is_some())
     }
 
@@ -94,17 +95,15 @@ impl NixStore {
     pub(crate) async fn narinfo(self: &Arc<Self>, hash: PathHash) -> Result<Option<Arc<StoreEntry>>, QueryError> {
         let this = Arc::clone(self);
         let looked_up = {
-            let known = self.remembered.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
+            let known = self.remembered.lock().get(&hash).cloned();
             match known {
                 // A path that was removed and added again may have other contents.
                 Some(known) if self.stamp(&known.info).is_some_and(|stamp| stamp == known.stamp) => {
                     return Ok(Some(known));
                 }
-                _ => tokio::task::spawn_blocking(move || {
-                    this.index.lock().unwrap_or_else(PoisonError::into_inner).find(&this.real, hash)
-                })
-                .await
-                .unwrap_or_else(|_| Err(io::Error::other("the search was ended")))?,
+                _ => tokio::task::spawn_blocking(move || this.index.lock().find(&this.real, hash))
+                    .await
+                    .unwrap_or_else(|_| Err(io::Error::other("the search was ended")))?,
             }
         };
         let Some(path) = looked_up else { return Ok(None) };
@@ -117,7 +116,7 @@ impl NixStore {
             response: OnceLock::new(),
             verified: AtomicBool::new(false),
         });
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = self.remembered.lock();
         if remembered.len() >= REMEMBERED {
             remembered.clear();
         }
@@ -177,7 +176,7 @@ impl NixStore {
         let mut checking = Checking(Checker::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
         pack(&self.real_path(info), &mut checking)?;
         checking.0.finish()?;
-        Ok(std::mem::take(&mut out.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        Ok(std::mem::take(&mut out.0.lock()))
     }
 }
 
@@ -195,7 +194,7 @@ struct Shared(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Shared {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -2,9 +2,10 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::process::Command;
 use tokio::sync::{Semaphore, oneshot};
@@ -118,8 +119,8 @@ impl Nix {
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<(StorePath, Reply)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiting(&self) -> parking_lot::MutexGuard<'_, Vec<(StorePath, Reply)>> {
+        self.waiting.lock()
     }
 
     /// Returns the metadata of these paths, and with `closure` of everything that they need. Paths that are not valid

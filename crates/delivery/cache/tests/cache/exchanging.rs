@@ -1,7 +1,7 @@
 //! Nodes that fetch a closure from each other, as agents do.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -10,6 +10,7 @@ use icefield_cache::{
     Cache, Closures, Compression, FetchOptions, Fetcher, Folder, Limits, PathHash, Peers, PublicKey, Source, StoreDir,
 };
 use icefield_client::{Http, HttpOptions};
+use parking_lot::Mutex;
 use tempfile::{TempDir, tempdir};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -42,7 +43,7 @@ struct ClosureFetcher(Mutex<Option<Arc<Fetcher>>>);
 
 impl Closures for ClosureFetcher {
     fn fetcher(&self, hash: PathHash) -> BoxFuture<'_, Option<Arc<Fetcher>>> {
-        let found = self.0.lock().unwrap().clone();
+        let found = self.0.lock().clone();
         async move { found.filter(|_| hash == closure()) }.boxed()
     }
 }

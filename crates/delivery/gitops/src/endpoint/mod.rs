@@ -11,13 +11,14 @@ use std::hash::Hash;
 use std::io;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use icefield_api::operations::IdentifyGitUser;
 use icefield_api::{ErrorCode, GitCredential, GitUser, SshKey};
 use icefield_client::{Client, ClientError};
 use icefield_pki::LocalToken;
 use icefield_spec::Name;
+use parking_lot::Mutex;
 use tokio::process::{Child, Command};
 
 pub use self::https::serve_https;
@@ -169,8 +170,8 @@ impl<K: Hash + Eq> Shares<K> {
         Self { taken: Arc::default(), all, each }
     }
 
-    fn taken(&self) -> std::sync::MutexGuard<'_, HashMap<K, usize>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    fn taken(&self) -> parking_lot::MutexGuard<'_, HashMap<K, usize>> {
+        self.taken.lock()
     }
 
     fn take(&self, owner: K) -> Option<Share<K>>

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Shutdown};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use icefield_api::operations::GetHostKeySeed;
@@ -11,6 +11,7 @@ use icefield_api::{GitCredential, SshKey};
 use icefield_client::{Client, ClientError};
 use icefield_listen::network;
 use icefield_spec::Name;
+use parking_lot::Mutex;
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::keys::{HashAlg, PrivateKey, PublicKey};
 use russh::server::{Auth, ChannelOpenHandle, Config, Handler, Msg, PublicKeyOffer, Session, VerifiedPublicKey};
@@ -118,15 +119,14 @@ struct Activity {
 
 impl Activity {
     fn change(&self, by: isize) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         *running = running.saturating_add_signed(by);
         self.has_ended_one.store(true, Ordering::Relaxed);
     }
 
     /// Returns true if no command has run since the last call.
     fn is_idle(&self) -> bool {
-        !self.has_ended_one.swap(false, Ordering::Relaxed)
-            && *self.running.lock().unwrap_or_else(PoisonError::into_inner) == 0
+        !self.has_ended_one.swap(false, Ordering::Relaxed) && *self.running.lock() == 0
     }
 }
 

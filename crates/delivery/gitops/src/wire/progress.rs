@@ -1,7 +1,9 @@
 use std::io::{self, Write as _};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::packet::{FLUSH, LARGEST, packet};
 
@@ -52,7 +54,7 @@ impl Progress {
     }
 
     fn write(&self, bytes: &[u8], is_last: bool) {
-        let mut is_finished = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_finished = self.is_finished.lock();
         let mut output = io::stdout().lock();
         if !*is_finished && output.write_all(bytes).and_then(|()| output.flush()).is_err() {
             self.stop.store(true, Ordering::Relaxed);

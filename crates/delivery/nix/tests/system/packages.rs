@@ -1,12 +1,12 @@
 //! Builds programs from files, expressions, flakes and nixpkgs.
 
 use std::fs;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use icefield_nix::{Builder, Scope, fill_in, targets};
 use icefield_spec::Run;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::project::{Project, derivation, nix, output_of, spec};
@@ -115,11 +115,11 @@ fn lines_are_passed_on_while_it_is_built() {
     };
     let on_event = |_: &icefield_nix::Target, event: icefield_nix::Event<'_>| {
         if let icefield_nix::Event::Output(line) = event {
-            lines.lock().unwrap().push(line.to_owned());
+            lines.lock().push(line.to_owned());
         }
     };
     let build = builder.build(&all, &on_event).unwrap();
     fill_in(&mut wanted, &build.built);
-    let lines = lines.into_inner().unwrap();
+    let lines = lines.into_inner();
     assert!(lines.iter().any(|line| line.contains("compiling")), "{lines:?}");
 }

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use icefield_listen::{Answers, Host, Limits, NewClient, Security};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 
 use super::nocloud::Delivery;
@@ -63,7 +64,7 @@ pub async fn serve(listener: TcpListener, folder: SeedFolder, end: impl Future<O
 
 impl SeedServer {
     fn index(&self) -> MutexGuard<'_, SeedIndex> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     fn refresh(&self, index: &mut SeedIndex) -> io::Result<()> {

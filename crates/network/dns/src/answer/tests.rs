@@ -326,7 +326,7 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     let (web, mut listed) = ("web".parse().unwrap(), Zone::new());
     listed.set_cluster(&label("prod"));
     listed.list(&web);
-    let (lacking, zone) = (listed.lacking(), std::sync::Arc::new(std::sync::RwLock::new(listed)));
+    let (lacking, zone) = (listed.lacking(), std::sync::Arc::new(parking_lot::RwLock::new(listed)));
     let forward = crate::Forward::To(Vec::new());
     let resolver = crate::resolver::Resolver::new(zone.clone(), &forward, ([127, 0, 0, 1], 53).into(), 1);
     let mut query = Builder::new_vec().question();
@@ -334,7 +334,7 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     let (query, mut out) = (query.finish(), Vec::new());
     let fetch = async {
         lacking.notified().await;
-        let mut zone = zone.write().unwrap();
+        let mut zone = zone.write();
         assert_eq!(zone.take_asked(), std::slice::from_ref(&web));
         zone.set(&web, &[endpoint(0, "10.0.0.1")]);
     };

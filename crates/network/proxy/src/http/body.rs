@@ -1,20 +1,20 @@
 //! The bodies of requests and answers. They are streamed, and never held as a whole.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 
 use super::BoxError;
 use super::compress::Gzip;
 use super::inflow::Inflow;
 use super::pool::Lease;
 use super::request::Exchange;
-use crate::lock;
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
@@ -49,7 +49,7 @@ impl UploadProgress {
 
     /// Returns the same body again, if all of it was kept.
     pub(super) fn repeat(&self) -> Option<Upload> {
-        let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, lock(bytes)))?;
+        let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, bytes.lock()))?;
         (bytes.len() as u64 == length).then(|| Upload::Repeated(bytes.clone().into()))
     }
 }
@@ -89,7 +89,7 @@ impl Body for Upload {
             Some(Ok(frame)) => {
                 progress.bytes.fetch_add(length(frame), Relaxed);
                 if let Some(((_, copy), data)) = progress.copy.as_ref().zip(frame.data_ref()) {
-                    lock(copy).extend_from_slice(data);
+                    copy.lock().extend_from_slice(data);
                 }
             }
             Some(Err(_)) => progress.has_failed.store(true, Relaxed),

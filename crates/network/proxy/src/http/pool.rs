@@ -4,8 +4,8 @@
 mod tests;
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use hyper::header::AUTHORIZATION;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::BoxError;
@@ -23,7 +24,6 @@ use super::body::{Polled, Upload};
 use super::connection::MAX_HEAD;
 use super::http1::Http1Connection;
 use super::inflow::Inflow;
-use crate::lock;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
 
@@ -133,12 +133,12 @@ impl From<NotConnected> for SendError {
 impl Pool {
     /// Closes the connections that are old, were idle for long, or were closed by the replica.
     pub(crate) fn sweep(&self, now: Instant) {
-        lock(&self.http1).retain(|(open, used)| now.duration_since(*used) < KEEP && !open.sender.is_closed());
-        lock(&self.http2).retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
+        self.http1.lock().retain(|(open, used)| now.duration_since(*used) < KEEP && !open.sender.is_closed());
+        self.http2.lock().retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
     }
 
     fn take_http1(&self, owner: Option<&ServiceName>, client: ClientId) -> Option<Http1> {
-        let mut idle = lock(&self.http1);
+        let mut idle = self.http1.lock();
         let newest = |client| {
             idle.iter()
                 .rposition(|(open, _)| open.client == client && open.owner.as_ref() == owner && open.sender.is_ready())
@@ -148,7 +148,7 @@ impl Pool {
     }
 
     fn share_http2(&self, owner: Option<&ServiceName>) -> Option<http2::SendRequest<Upload>> {
-        let all = lock(&self.http2);
+        let all = self.http2.lock();
         all.iter().find(|open| open.owner.as_ref() == owner && !open.sender.is_closed()).map(|open| open.sender.clone())
     }
 }
@@ -257,7 +257,7 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http
     let opened = builder.max_header_list_size(MAX_HEAD as u32).handshake(stream).await;
     let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
     tokio::spawn(connection);
-    lock(&replica.pool.http2).push(Opened {
+    replica.pool.http2.lock().push(Opened {
         sender: sender.clone(),
         owner: owner.cloned(),
         client: None,
@@ -299,13 +299,13 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let (replica, now) = (&self.load.0, Instant::now());
         if let Some(start) = self.waits_since {
-            lock(&replica.record).add_abandoned(now - start, now);
+            replica.record.lock().add_abandoned(now - start, now);
         }
         let Source::Http1(mut open) = std::mem::take(&mut self.source) else { return };
         if !open.sender.finish() || now.duration_since(open.since) >= MAX_AGE {
             return;
         }
-        let mut idle = lock(&replica.pool.http1);
+        let mut idle = replica.pool.http1.lock();
         if idle.len() == MAX_IDLE {
             idle.retain(|(open, _)| !open.sender.is_closed());
         }

@@ -19,7 +19,6 @@ use super::pool::{Lease, SendError};
 use super::refusal::Refusal;
 use super::{deadline, headers};
 use crate::balancer::{ATTEMPTS, Balancer};
-use crate::lock;
 use crate::mesh::Identity;
 
 /// The header by which the proxy on a replica's node says that an answer is its own: 503 if the replica has not seen the request, and 502
@@ -143,7 +142,7 @@ impl Upstream<'_> {
                 Ok(response) if !is_of_proxy(&response) => {
                     match response.status().is_server_error() {
                         true => self.balancer.add_failure(replica, now - start, now),
-                        false => lock(&replica.record).add_success(now - start, now),
+                        false => replica.record.lock().add_success(now - start, now),
                     }
                     return Ok(response.map(|()| Content::Replica(lease)));
                 }
@@ -157,7 +156,7 @@ impl Upstream<'_> {
                     if upload.and_then(fault_of_client).is_none() {
                         self.balancer.add_failure(replica, now - start, now);
                     }
-                    (copy().filter(|_| is_safe && lock(&replica.record).take_retry(now)), Refusal::BadAnswer)
+                    (copy().filter(|_| is_safe && replica.record.lock().take_retry(now)), Refusal::BadAnswer)
                 }
             };
             tried.push(replica.address);

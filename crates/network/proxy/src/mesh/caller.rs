@@ -6,15 +6,15 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use icefield_spec::MeshConfig;
+use parking_lot::Mutex;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Identities, Identity, LAG};
-use crate::lock;
 use crate::table::Table;
 use crate::worker::Proxy;
 
@@ -98,13 +98,13 @@ fn holder(inode: u32) -> Option<u32> {
         let mut files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
         files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link.as_str()))
     };
-    let recent = lock(&RECENT).clone();
+    let recent = RECENT.lock().clone();
     let found = recent.into_iter().find(holds).or_else(|| {
         let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         // Young processes are the likelier ones.
         all.collect::<Vec<u32>>().into_iter().rev().find(holds)
     })?;
-    let mut recent = lock(&RECENT);
+    let mut recent = RECENT.lock();
     recent.retain(|process| *process != found);
     recent.truncate(31);
     recent.insert(0, found);

@@ -2,16 +2,16 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_fs::Durability;
 use icefield_spec::{DeniedCall, MeshReport, ServiceName};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::sockets::OwnSockets;
-use crate::lock;
 use crate::worker::Proxy;
 
 /// The time for which the same call is not reported again.
@@ -42,7 +42,7 @@ impl Denials {
     }
 
     pub(super) fn add_stranger(&self, target: &ServiceName) {
-        let mut last = lock(&self.stranger);
+        let mut last = self.stranger.lock();
         if last.is_none_or(|last| last.elapsed() > Duration::from_secs(10)) {
             *last = Some(Instant::now());
             tracing::warn!(
@@ -51,8 +51,8 @@ impl Denials {
         }
     }
 
-    fn recent(&self) -> std::sync::MutexGuard<'_, VecDeque<(Instant, DeniedCall)>> {
-        let mut calls = lock(&self.calls);
+    fn recent(&self) -> parking_lot::MutexGuard<'_, VecDeque<(Instant, DeniedCall)>> {
+        let mut calls = self.calls.lock();
         while calls.pop_front_if(|(at, _)| at.elapsed() > QUIET).is_some() {}
         calls
     }

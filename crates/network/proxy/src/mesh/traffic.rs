@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use icefield_spec::{Flow, ServiceName};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-
-use crate::lock;
 
 /// The time between two writes of the file.
 const EVERY: Duration = Duration::from_secs(2);
@@ -40,7 +39,7 @@ pub(crate) struct CountedSocket {
 
 impl CountedSocket {
     pub(super) fn new(socket: TcpStream, caller: &ServiceName, service: &ServiceName) -> Self {
-        let bytes = Arc::clone(&lock(&COUNTERS).entry((caller.clone(), service.clone())).or_default().bytes);
+        let bytes = Arc::clone(&COUNTERS.lock().entry((caller.clone(), service.clone())).or_default().bytes);
         Self { socket, bytes }
     }
 
@@ -109,7 +108,7 @@ pub(crate) async fn report_traffic() {
 /// Adds the bytes of the last `seconds` to the rates, and returns the largest flows.
 fn take_flows(seconds: f64) -> Vec<Flow> {
     let mut flows = Vec::new();
-    lock(&COUNTERS).retain(|(caller, service), Counter { bytes, rate }| {
+    COUNTERS.lock().retain(|(caller, service), Counter { bytes, rate }| {
         let recent = bytes.swap(0, Relaxed) as f64 / seconds;
         *rate = recent + (*rate - recent) * (-seconds / DECAY).exp();
         flows.extend((*rate >= LEAST).then(|| Flow {

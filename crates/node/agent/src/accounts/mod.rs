@@ -7,9 +7,9 @@ mod passwd;
 mod rights;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
+use parking_lot::Mutex;
 
 pub(crate) use account::Account;
 pub(crate) use container_ids::ContainerIds;
@@ -113,7 +113,7 @@ impl Accounts {
                 Account { names: None, ..unlisted(ids.first) }
             }
             None => {
-                let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut numbers = self.numbers.lock();
                 let number = numbers.of(service, &passwd);
                 unlisted(number.map_err(NotStarted::for_now)?)
             }
@@ -148,7 +148,7 @@ impl Accounts {
         match &unit.user {
             Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
             None => {
-                let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut numbers = self.numbers.lock();
                 numbers.of(service, &passwd).ok()
             }
         }

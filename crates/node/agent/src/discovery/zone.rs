@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::operations::WatchEndpoints;
@@ -10,6 +10,7 @@ use icefield_client::jitter;
 use icefield_dns::Zone;
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, Revision, ServiceName};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -102,7 +103,7 @@ impl Discovery {
         mut used: watch::Receiver<BTreeSet<ServiceName>>,
     ) {
         mesh.mark_changed();
-        let lacking = self.zone.read().unwrap_or_else(PoisonError::into_inner).lacking();
+        let lacking = self.zone.read().lacking();
         let mut failures = 0;
         let (mut written, mut is_written) = (None::<Instant>, true);
         'request: loop {
@@ -165,7 +166,7 @@ impl Discovery {
 
     /// Returns the services that programs on this node need.
     fn wanted(&mut self, used: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
-        let asked = self.zone.read().unwrap_or_else(PoisonError::into_inner).take_asked();
+        let asked = self.zone.read().take_asked();
         &self.asked.update(asked, Instant::now()) | used
     }
 
@@ -215,14 +216,14 @@ impl Discovery {
         let Some(cluster) = cluster.filter(|cluster| self.known.cluster.as_ref() != Some(cluster)) else {
             return false;
         };
-        self.zone.write().unwrap_or_else(PoisonError::into_inner).set_cluster(&cluster);
+        self.zone.write().set_cluster(&cluster);
         self.known.cluster = Some(cluster);
         true
     }
 
     /// Sets the endpoints of a service, or forgets them. Returns true if that changes the known ones.
     fn set(&mut self, service: &ServiceName, endpoints: Option<Vec<Endpoint>>) -> bool {
-        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
+        let mut zone = self.zone.write();
         let before = match &endpoints {
             Some(endpoints) if self.known.services.get(service) == Some(endpoints) => return false,
             Some(endpoints) => {
@@ -247,7 +248,7 @@ impl Discovery {
 
     fn set_mesh(&mut self, mesh: Arc<MeshTargets>) {
         let before = std::mem::replace(&mut self.mesh, mesh);
-        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
+        let mut zone = self.zone.write();
         for service in before.keys().chain(self.mesh.keys()).filter(|name| before.get(*name) != self.mesh.get(*name)) {
             self.known
                 .services
@@ -266,7 +267,7 @@ impl Discovery {
 
     /// Sets the addresses of a node that is known by a host name.
     fn set_addresses(&self, name: &str, addresses: Vec<IpAddr>) {
-        self.zone.write().unwrap_or_else(PoisonError::into_inner).set_host(name, addresses);
+        self.zone.write().set_host(name, addresses);
     }
 
     fn write(&self) -> bool {

@@ -11,7 +11,7 @@ mod read_only_cache;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -24,6 +24,7 @@ use icefield_cache::{
 use icefield_fs::untrusted::remove_tree;
 use icefield_nix::{NixConfig, Sources};
 use icefield_spec::{Name, StorePath};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
 
@@ -254,7 +255,7 @@ impl Exchange {
     }
 
     fn downloads(&self) -> MutexGuard<'_, HashMap<PathHash, Download>> {
-        self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.downloads.lock()
     }
 
     /// Returns the download of a closure that another node asks for, if this node needs that closure as well. If necessary, it
@@ -269,7 +270,7 @@ impl Exchange {
             return Some(download);
         }
         {
-            let mut not_ours = self.not_ours.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut not_ours = self.not_ours.lock();
             not_ours.retain(|_, since| since.elapsed() < NOT_OURS);
             if not_ours.contains_key(&hash) {
                 return None;
@@ -277,7 +278,7 @@ impl Exchange {
         }
         let peers = self.find_peers(hash, ANSWER).await?;
         let Some(path) = &peers.path else {
-            self.not_ours.lock().unwrap_or_else(PoisonError::into_inner).insert(hash, Instant::now());
+            self.not_ours.lock().insert(hash, Instant::now());
             return None;
         };
         self.begin(hash, path, &peers)

@@ -4,12 +4,13 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Stdio};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use icefield_cache::Hash;
 use icefield_spec::StopTarget;
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags, fchmod};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
@@ -134,7 +135,7 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
     };
     let group = Pid::from_child(&child);
     let sender = Arc::new(Mutex::new(stream.try_clone()?));
-    let send = move |frame: Frame| frame.write(&mut *sender.lock().unwrap_or_else(PoisonError::into_inner));
+    let send = move |frame: Frame| frame.write(&mut *sender.lock());
     let (progress, copied) = mpsc::channel();
     for (mut output, frame) in streams.outputs {
         let (send, progress) = (send.clone(), progress.clone());
@@ -153,13 +154,13 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
     let (receiver, may_kill) = (stream.try_clone()?, Arc::clone(&is_running));
     thread::Builder::new().spawn(move || {
         receive(receiver, streams.input);
-        if *may_kill.lock().unwrap_or_else(PoisonError::into_inner) {
+        if *may_kill.lock() {
             let _ = kill_process_group(group, Signal::KILL);
             let _ = kill_process(group, Signal::KILL);
         }
     })?;
     let status = child.wait()?;
-    *is_running.lock().unwrap_or_else(PoisonError::into_inner) = false;
+    *is_running.lock() = false;
     let _ = kill_process_group(group, Signal::KILL);
     await_output(&copied);
     let status = status.code().or(status.signal().map(|signal| 128 + signal));

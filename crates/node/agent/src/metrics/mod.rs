@@ -9,7 +9,7 @@ mod sampler;
 mod scrape;
 mod volumes;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -20,6 +20,7 @@ use icefield_api::ErrorCode;
 use icefield_dns::QueryCounts;
 use icefield_plan::ReplicaId;
 use icefield_spec::{MetricsEndpoint, Name, ReplicaIndex, ServiceName};
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::facts::Facts;
 pub(crate) use self::listener::serve_metrics;
@@ -47,7 +48,7 @@ impl Meter {
 
     /// Locks the facts. The loop needs the lock, too, so nothing slow may be done with it.
     pub(crate) fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock()
     }
 }
 

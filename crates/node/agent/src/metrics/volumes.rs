@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::VolumeCounters;
 use icefield_fs::untrusted::disk_usage;
 use icefield_spec::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::statvfs;
 
 use crate::volumes::MEASURING;
@@ -46,7 +47,7 @@ impl VolumeUse {
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! TLS for health checks.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use icefield_cache::public_config;
@@ -10,6 +10,7 @@ use icefield_pki::rustls::crypto::ring::default_provider;
 use icefield_pki::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use icefield_pki::rustls::{ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, SignatureScheme};
 use icefield_spec::CheckTls;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -45,7 +46,7 @@ pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFai
         |error: String| CheckFailure::Tls(format!("no authority is known ({}: {error})", authorities.display()));
     let changed =
         std::fs::metadata(authorities).and_then(|file| file.modified()).map_err(|error| failed(error.to_string()))?;
-    let mut kept = VERIFIED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut kept = VERIFIED.lock();
     if let Some((time, config)) = &*kept
         && *time == changed
     {

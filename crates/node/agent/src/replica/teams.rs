@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use icefield_spec::{Name, ServiceName};
+use parking_lot::Mutex;
 
 /// The teams of namespaces, for a node's per-team limits. Clones share the table.
 ///
@@ -15,7 +16,7 @@ impl Teams {
 
     /// Adds the [`teams`](icefield_plan::NodePlan::teams) of a plan.
     pub(crate) fn extend(&self, planned: &BTreeMap<Name, Name>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.len() > Self::MAX_REMEMBERED {
             known.clear();
         }
@@ -25,7 +26,7 @@ impl Teams {
     /// Returns the team of a service; `None` if it has no namespace.
     pub(crate) fn of(&self, service: &ServiceName) -> Option<String> {
         let namespace = service.namespace()?;
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         Some(known.get(namespace).map_or(namespace, Name::as_str).to_owned())
     }
 }

@@ -3,10 +3,11 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{SessionEnd, SessionRequest, TerminalRequest};
+use parking_lot::Mutex;
 use rustix::fs::{Gid, Mode, OFlags, Uid, fchmod, fchown};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};

@@ -20,7 +20,7 @@ mod volumes;
 
 use std::ffi::OsString;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -35,6 +35,7 @@ use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, SessionRequest};
 use icefield_plan::ReplicaId;
 use icefield_spec::ServiceName;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio_util::io::{ReaderStream, StreamReader};
 
@@ -79,7 +80,7 @@ struct Sessions {
 impl Sessions {
     /// Admits a session, which counts until the result is dropped. No team gets more than half of the node's.
     fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, String> {
-        let mut open = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.places.lock();
         open.retain(|other| Arc::strong_count(other) > 1);
         if open.len() >= SESSIONS {
             return Err(format!(

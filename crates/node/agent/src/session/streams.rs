@@ -1,6 +1,6 @@
 use std::future::pending;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -11,6 +11,7 @@ use axum::routing::{get, post};
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt as _};
 use icefield_api::{SessionEnd, WindowSize};
+use parking_lot::Mutex;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::sync::watch;
 
@@ -42,7 +43,7 @@ pub(super) fn router(streams: Arc<Streams>) -> Router {
 /// Passes the body to the command. Its input ends with the body, but not if the body breaks off: the command would take half of a
 /// file for all of it.
 async fn write_input(State(streams): State<Arc<Streams>>, body: Body) -> StatusCode {
-    let input = streams.input.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let input = streams.input.lock().clone();
     let Some(input) = input else { return StatusCode::GONE };
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
@@ -51,7 +52,7 @@ async fn write_input(State(streams): State<Arc<Streams>>, body: Body) -> StatusC
             return StatusCode::GONE;
         }
     }
-    *streams.input.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    *streams.input.lock() = None;
     StatusCode::NO_CONTENT
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -18,6 +18,7 @@ use icefield_api::SessionEnd;
 use icefield_archive::{ExactUnpackError, pack_exactly, unpack_exactly};
 use icefield_plan::ReplicaId;
 use icefield_spec::Millis;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -249,7 +250,7 @@ async fn write_archive(State(client): State<Arc<ClientSide>>, body: Body) -> Sta
 }
 
 fn take(client: &ClientSide) -> Option<DuplexStream> {
-    client.archive.lock().unwrap_or_else(PoisonError::into_inner).take()
+    client.archive.lock().take()
 }
 
 async fn message(State(client): State<Arc<ClientSide>>) -> String {

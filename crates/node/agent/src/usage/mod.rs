@@ -7,7 +7,7 @@ mod processes;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -18,6 +18,7 @@ use icefield_api::{NodeUsage, ReplicaUsage};
 use icefield_cgroup::{groups_of, groups_of_container};
 use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, Millis, Name};
+use parking_lot::Mutex;
 
 use crate::data::{Home, ReplicaHome, record};
 use crate::process::{Process, lock_holder};
@@ -95,7 +96,7 @@ struct KnownRun {
 impl KnownRuns {
     /// Measures all running replicas of this node, unless their last measurement is younger than `max_age`. It blocks.
     pub(crate) fn measure(&self, home: &Home, max_age: Duration) -> BTreeMap<ReplicaId, Measured> {
-        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = self.0.lock();
         let mut before = std::mem::take(&mut *runs);
         for (replica, home) in home.known_replicas().unwrap_or_default() {
             // A run of systemd's may have no process, or get another one.

@@ -1,11 +1,12 @@
 //! Replicas that do not run for a while, because their volumes are copied or replaced.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_plan::{ReplicaId, VolumeId, VolumeSend};
 use icefield_spec::Name;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
 use super::VolumeStore;
@@ -128,7 +129,7 @@ impl VolumeHolds {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, &'static str>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }
 

@@ -5,11 +5,12 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use icefield_api::{StoredVolume, VolumeInventory, VolumeMetadata, VolumeOwner};
 use icefield_plan::{PlannedVolume, VolumeId, VolumeSend};
 use icefield_spec::Name;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx, syncfs};
 
 use super::removal::{delete_removed, set_aside};
@@ -159,7 +160,7 @@ impl VolumeStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, ()> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changes.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! A stand-in for the cluster, which serves one node's generation and receives its heartbeats.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Query, State};
@@ -11,6 +11,7 @@ use axum::routing::{get, post};
 use icefield_api::{Alive, Endpoints, ErrorBody, ErrorCode, Heartbeat, HeartbeatReply};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Millis, Revision, ServiceName};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -82,7 +83,7 @@ impl StandIn {
     }
 
     pub(crate) fn set_endpoints(&self, service: &ServiceName, endpoints: Endpoints) {
-        self.endpoints.lock().unwrap().insert(service.clone(), endpoints);
+        self.endpoints.lock().insert(service.clone(), endpoints);
     }
 
     /// Returns the next heartbeat that `is` accepts. The last one received counts as well.
@@ -138,7 +139,7 @@ fn reply(
     known: &EndpointRevisions,
     unknown: bool,
 ) -> HeartbeatReply {
-    let all = endpoints.lock().unwrap().clone().into_iter();
+    let all = endpoints.lock().clone().into_iter();
     let news =
         all.filter(|(service, endpoints)| known.get(service).is_some_and(|has| *has != Some(endpoints.revision)));
     let generation = generation.borrow().as_ref().map_or(GenerationNumber::NONE, |generation| generation.number);

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{NodeState, ReplicaState, ReplicaStatus, Servers, Status};
 use icefield_client::Client;
 use icefield_provision::install::Program;
 use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 use super::UpgradeArgs;
@@ -84,7 +85,7 @@ impl<'a> Trial<'a> {
 
     /// Returns a view of the cluster that was asked for after `since`; `None` if the cluster does not answer.
     fn look(&self, since: Instant) -> Option<Arc<ClusterView>> {
-        let mut last = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.view.lock();
         if last.as_ref().is_none_or(|(asked, _)| *asked < since) {
             let asked = Instant::now();
             let view = self.runtime.block_on(async {

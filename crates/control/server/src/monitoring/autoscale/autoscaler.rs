@@ -1,9 +1,9 @@
 //! The leader's memory of one service with `auto()`.
 
 use icefield_api::{Hindrance, RolloutState, ScaleReason, ServiceStatus};
+use icefield_autoscale::{Cause, Lessons, Meter, Need, Observation, Scaler, seconds};
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
-use icefield_autoscale::{Cause, Lessons, Meter, Need, Observation, Scaler, seconds};
 use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
 use super::load::{STARTS, reading, start_seconds, value};

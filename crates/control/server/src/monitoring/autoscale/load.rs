@@ -1,8 +1,8 @@
 //! The load of a service, from the columns of the history.
 
+use icefield_autoscale::{Meter, Reading, Trace, seconds};
 use icefield_metrics::history::{DAY, History, HistoryError, Points};
 use icefield_metrics::recorder::{Subject, slow_column};
-use icefield_autoscale::{Meter, Reading, Trace, seconds};
 use icefield_spec::{Autoscale, LoadTarget, Service, ServiceName};
 
 /// The column with the longest start of each step, in seconds.

@@ -12,18 +12,18 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use icefield_api::{EventKind, Risk, Status};
+use icefield_autoscale::Lessons;
 use icefield_cluster::Command;
 use icefield_cluster::state::{ReplicaChange, SizeChange};
 use icefield_metrics::history::Interval;
 use icefield_metrics::recorder::{Frame, Subject};
-use icefield_autoscale::Lessons;
 use icefield_spec::{Name, ServiceName, Spec};
 
 pub(super) use self::autoscaler::Autoscaler;
 use self::load::PastLoads;
 pub(super) use self::view::most_replicas;
 pub(crate) use self::view::{forecast, replay};
-use super::{Monitoring, lock, now};
+use super::{Monitoring, now};
 use crate::http::App;
 
 /// The most events of one step that change nothing.
@@ -46,7 +46,7 @@ pub(super) fn decide(
     (spec, status): (&Spec, &Status),
     Frame { rows, problems, .. }: &Frame,
 ) -> Decided {
-    let (mut autoscalers, mut decided) = (lock(&monitoring.autoscalers), Decided::default());
+    let (mut autoscalers, mut decided) = (monitoring.autoscalers.lock(), Decided::default());
     let step = monitoring.step.load(Ordering::Relaxed);
     autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.is_for(service)));
     for status in &status.services {
@@ -88,7 +88,7 @@ pub(super) async fn learn(app: &Arc<App>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let due: Vec<ServiceName> = {
-            let (autoscalers, time) = (lock(&app.monitoring.autoscalers), now(app));
+            let (autoscalers, time) = (app.monitoring.autoscalers.lock(), now(app));
             autoscalers.iter().filter(|(_, autoscaler)| autoscaler.is_due(time)).map(|(name, _)| name.clone()).collect()
         };
         for name in due {
@@ -107,7 +107,9 @@ async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
         Ok((Lessons::learn(&past.needs, &auto, past.start), name, service))
     });
     let (lessons, name, service) = learned.await?;
-    lock(&app.monitoring.autoscalers)
+    app.monitoring
+        .autoscalers
+        .lock()
         .get_mut(&name)
         .filter(|autoscaler| autoscaler.is_for(&service))?
         .teach(lessons, time);

@@ -9,7 +9,7 @@ use icefield_spec::{Autoscale, Millis, Objective, Service, ServiceName, Timestam
 use super::Autoscaler;
 use super::load::PastLoads;
 use crate::http::{App, Failure};
-use crate::monitoring::{lock, now};
+use crate::monitoring::now;
 
 /// The parts of a day in a forecast.
 const PARTS: u32 = 36;
@@ -34,7 +34,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
         return Err(Failure::new(ErrorCode::Conflict, message));
     };
     let autoscaler =
-        lock(&app.monitoring.autoscalers).get(&name).filter(|autoscaler| autoscaler.is_for(&service)).cloned();
+        app.monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.is_for(&service)).cloned();
     let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
     let (time, step) = (now(app), app.monitoring.step.load(Ordering::Relaxed));
     let answer = app.monitoring.history.read(move |history| {

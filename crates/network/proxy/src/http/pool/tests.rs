@@ -112,14 +112,14 @@ impl Backend {
     async fn idle_connection(&self) -> TcpStream {
         let Started { lease, socket, .. } = self.start(GET, OK).await;
         drop(lease);
-        until(|| lock(&self.replica.pool.http1)[0].0.sender.is_ready()).await;
+        until(|| self.replica.pool.http1.lock()[0].0.sender.is_ready()).await;
         socket
     }
 
     /// Sends another request, which must succeed. Returns true if it used `socket`.
     async fn reuses(&self, socket: &mut TcpStream) -> bool {
         let is_settled = |(open, _): &(Http1, Instant)| open.sender.is_ready() || open.sender.is_closed();
-        until(|| lock(&self.replica.pool.http1).iter().all(is_settled)).await;
+        until(|| self.replica.pool.http1.lock().iter().all(is_settled)).await;
         let (mut request, _client) = parse(GET).await;
         let mut lease = self.lease();
         let response = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nnext";

@@ -1,9 +1,10 @@
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::termios::{OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 
 use super::order::GuestChannel;
@@ -32,7 +33,7 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
     let mut stream = open(channel, GuestAction::Run { task, terminal })?;
     stream.set_read_timeout(None)?;
     let sender = Arc::new(Mutex::new(stream.try_clone()?));
-    let send = move |frame: Frame| frame.write(&mut *sender.lock().unwrap_or_else(PoisonError::into_inner));
+    let send = move |frame: Frame| frame.write(&mut *sender.lock());
     if has_terminal {
         // The terminal in the guest echoes, and turns keys into signals.
         let mut settings = tcgetattr(io::stdin())?;

@@ -1,9 +1,10 @@
 use std::future::pending;
 use std::io;
 use std::panic::resume_unwind;
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 
 use icefield_client::send_untrusted;
+use parking_lot::Mutex;
 use reqwest::{RequestBuilder, Response};
 use rustix::fs::Uid;
 use rustix::thread::set_thread_res_uid;
@@ -25,7 +26,7 @@ impl Network {
     /// Returns [`Self::Tenant`], and starts its thread on first use. The agent must be root.
     pub(super) fn of_tenants() -> io::Result<Self> {
         static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
-        let mut shared = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = RUNTIME.lock();
         let handle = shared.clone().map_or_else(start_unprivileged_runtime, Ok)?;
         Ok(Self::Tenant(shared.insert(handle).clone()))
     }

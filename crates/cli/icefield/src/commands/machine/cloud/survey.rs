@@ -1,10 +1,9 @@
 //! The plans of all states.
 
-use std::sync::Mutex;
-
 use icefield_infra::{MachineAddress, Machines, State};
 use icefield_provision::terraform::{Action, Change, Plan};
 use icefield_spec::Name;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::Project;
@@ -90,7 +89,9 @@ fn plan_all(
     let installing = Mutex::new(());
     let plan = |(state, shared): &(State, Option<Value>)| {
         let configuration = layout.configuration(state, Machines::Declared);
-        installing.lock().map_or(Ok(()), |_turn| terraform.configure(&state.name, &configuration, shared.as_ref()))?;
+        let turn = installing.lock();
+        terraform.configure(&state.name, &configuration, shared.as_ref())?;
+        drop(turn);
         let chosen = machine_names(state).filter(|(pool, node)| replace.contains(pool) || replace.contains(node));
         let addresses: Vec<String> = chosen.flat_map(|(pool, node)| layout.addresses(&pool, &node)).collect();
         let plan = terraform.plan(&state.name, &addresses)?;
