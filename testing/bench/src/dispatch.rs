@@ -7,7 +7,6 @@ use crate::{
 };
 
 /// Measures the figure that `bench` names, and prints it.
-#[expect(clippy::too_many_lines, reason = "it is a table, with an entry for each figure")]
 pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

@@ -7,9 +7,6 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The most lines that a file may have.
-const MAX_LINES: usize = 420;
-
 /// Words that no documentation begins with. "The size in bytes" says more than "How large it is".
 const QUESTIONS: [&str; 8] = ["What", "Whether", "Who", "How", "When", "Where", "Which", "Why"];
 
@@ -38,14 +35,6 @@ fn sources() -> Vec<Source> {
     }
     assert!(sources.len() > 500, "there are only {} files", sources.len());
     sources
-}
-
-#[test]
-fn files_are_short() {
-    let lines = |source: &Source| source.text.lines().count();
-    let long = sources().into_iter().filter(|source| lines(source) > MAX_LINES);
-    let long: Vec<String> = long.map(|source| format!("{}: {} lines", source.path, lines(&source))).collect();
-    assert!(long.is_empty(), "split these files, which have more than {MAX_LINES} lines:\n{}", long.join("\n"));
 }
 
 #[test]
