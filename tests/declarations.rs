@@ -14,7 +14,8 @@ fn apply_plan_and_history_work_on_one_declaration() {
     let fleet = |services: &str| {
         format!("cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\nnamespace(\"shop\")\n{services}")
     };
-    let (dns, db) = (sleeper("dns", ""), sleeper("db", "namespace = \"shop\""));
+    let dns = sleeper("dns", "");
+    let db = sleeper("db", "namespace = \"shop\"");
     let cluster = DevCluster::start(&environment, &environment.write("first.star", &fleet(&(dns.clone() + &db))), None);
     let run = |text: &str, arguments: &str| {
         environment.write("file.star", text);
@@ -52,16 +53,16 @@ fn apply_plan_and_history_work_on_one_declaration() {
     let history = |arguments: &[&str]| {
         environment.json([&["history", "--json"], arguments].concat())["entries"].as_array().unwrap().clone()
     };
-    let (of_fleet, of_shop) = (history(&[]), history(&["-d", "shop"]));
+    let of_fleet = history(&[]);
+    let of_shop = history(&["-d", "shop"]);
     assert_eq!((of_fleet.len(), of_shop.len()), (2, 2));
     environment.ok(["apply", "--yes", "-d", "shop", "--version", &of_shop[1]["version"].to_string()]);
     assert_eq!(["dns", "shop/web"].map(|name| service(&cluster.status(), name)["desired"].clone()), [2, 1]);
     environment.ok(["apply", "--yes", "--version", &of_fleet[1]["version"].to_string()]);
     assert_eq!(["dns", "shop/web"].map(|name| service(&cluster.status(), name)["desired"].clone()), [1, 1]);
 
-    let (both, pid) = (sleeper("web", "") + &sleeper("db", ""), || {
-        service(&cluster.status(), "shop/db")["replicas"][0]["pid"].clone()
-    });
+    let both = sleeper("web", "") + &sleeper("db", "");
+    let pid = || service(&cluster.status(), "shop/db")["replicas"][0]["pid"].clone();
     let before = pid();
     assert!(run(&both, "apply --yes -d shop").stderr.contains("shop/db is in the fleet's declaration"));
     ok(&both, "apply --yes -d shop --take-over");

@@ -92,7 +92,8 @@ fn the_names_of_services_follow_their_replicas() {
     let status = cluster.status();
     let placed = replicas(&status);
     let ports = placed.iter().map(|replica| {
-        let (port, index) = (&replica["ports"]["http"], &replica["index"]);
+        let port = &replica["ports"]["http"];
+        let index = &replica["index"];
         format!("0 1 {port} {index}.web.test.icefield")
     });
     let ports: BTreeSet<String> = ports.collect();
@@ -129,7 +130,8 @@ fn a_node_answers_without_servers_and_so_does_its_next_agent() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);
-    let (dns, running) = (nodes(&cluster)[0], cluster.running());
+    let dns = nodes(&cluster)[0];
+    let running = cluster.running();
     let hosts = until(dns, "web.icefield", Rtype::A, |found| found.len() == 3);
     let data = environment.path("home/dev");
     let kept = || {

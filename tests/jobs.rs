@@ -44,7 +44,8 @@ fn job(status: &Value) -> &Value {
 #[test]
 fn a_job_runs_once_and_a_service_waits_for_it() {
     let environment = TestEnvironment::new();
-    let (starts_file, go) = (environment.path("starts"), environment.path("go"));
+    let starts_file = environment.path("starts");
+    let go = environment.path("go");
     let work = noting(&starts_file, &format!("while [ ! -e {} ]; do sleep 0.05; done; echo moved", go.display()));
     let file = environment.write("icefield.star", &declared(&work, ""));
     let (mut child, cluster) = start(&environment, &file);
@@ -132,7 +133,8 @@ fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
 #[test]
 fn a_killed_agent_does_not_run_it_again() {
     let environment = TestEnvironment::new();
-    let (starts_file, go) = (environment.path("starts"), environment.path("go"));
+    let starts_file = environment.path("starts");
+    let go = environment.path("go");
     let work = noting(&starts_file, &format!("while [ ! -e {} ]; do sleep 0.05; done", go.display()));
     let file = environment.write("icefield.star", &declared(&work, ""));
     let (mut child, cluster) = start(&environment, &file);
@@ -153,7 +155,8 @@ fn a_killed_agent_does_not_run_it_again() {
 #[test]
 fn a_node_that_is_cut_off_never_runs_it_beside_another() {
     let environment = TestEnvironment::new();
-    let (beats, go) = (environment.path("beats"), environment.path("go"));
+    let beats = environment.path("beats");
+    let go = environment.path("go");
     fs::create_dir(&beats).unwrap();
     // Each attempt writes the time to its own file again and again.
     let work = format!(
@@ -185,7 +188,8 @@ fn a_node_that_is_cut_off_never_runs_it_beside_another() {
     signal("-CONT");
     fs::write(&go, "").unwrap();
     cluster.until("it has succeeded", |status| job(status)["succeeded"] == true && all_healthy(status));
-    let (last, first) = (times("0").into_iter().max().unwrap(), times("1")[0]);
+    let last = times("0").into_iter().max().unwrap();
+    let first = times("1")[0];
     assert!(last < first, "both ran for {} ns", last - first);
     cluster.stop();
     child.wait().unwrap();

@@ -46,7 +46,8 @@ fn packages(folder: &Path) -> Vec<String> {
 
 /// Adds a server to the cluster, and waits until it has a vote.
 fn add_server(cluster: &mut SecureCluster, name: &str) {
-    let (url, token) = (cluster.url("s1"), cluster.token(&["join-token", "create", "--as-server"]));
+    let url = cluster.url("s1");
+    let token = cluster.token(&["join-token", "create", "--as-server"]);
     cluster.server(name, &["--join", &url, "--token", &token]);
     cluster.until("it votes", &["member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array().into_iter().flatten();

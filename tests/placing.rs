@@ -42,7 +42,8 @@ fn a_daemon_follows_the_nodes_and_a_volume_stays_on_its_own() {
     assert_eq!(fs::read_to_string(&runs).unwrap(), "run\n");
     environment.ok(["dev", "kill-node", &home]);
     let status = cluster.until("the daemon is waited for on the other two alone", |status| {
-        let (log, db) = (service(status, "log"), service(status, "db"));
+        let log = service(status, "log");
+        let db = service(status, "db");
         log["desired"] == 2 && log["healthy"] == 2 && db["healthy"] == 0
     });
     assert_eq!(service(&status, "db")["replicas"][0]["message"], format!("{home} is lost"));

@@ -383,8 +383,10 @@ fn a_restored_cluster_knows_its_machines_and_its_people() {
 
     // The cluster is restored on another machine with another name. The backup has the state, including the key of the
     // authority.
-    let (address, data) = (cluster.address("s9"), cluster.data("s9"));
-    let (backup, key) = (backup.to_str().unwrap(), key.to_str().unwrap());
+    let address = cluster.address("s9");
+    let data = cluster.data("s9");
+    let backup = backup.to_str().unwrap();
+    let key = key.to_str().unwrap();
     let arguments = ["restore", backup, "--key", key, "--name", "s9", "--listen", &address, "--data"];
     cluster.environment.ok(arguments.into_iter().map(std::ffi::OsStr::new).chain([data.as_os_str()]));
     cluster.server("s9", &[]);

@@ -31,11 +31,13 @@ impl LogServer {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let (mood, accepted) = (Arc::new(Mutex::new(Mood::Kind)), Arc::new(Mutex::new(Vec::new())));
+        let mood = Arc::new(Mutex::new(Mood::Kind));
+        let accepted = Arc::new(Mutex::new(Vec::new()));
         let server = Self { address, mood: Arc::clone(&mood), accepted: Arc::clone(&accepted) };
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (mood, accepted) = (Arc::clone(&mood), Arc::clone(&accepted));
+                let mood = Arc::clone(&mood);
+                let accepted = Arc::clone(&accepted);
                 std::thread::spawn(move || serve(&stream, &mood, &accepted));
             }
         });
@@ -88,7 +90,8 @@ fn serve(mut stream: &TcpStream, mood: &Mutex<Mood>, accepted: &Mutex<Vec<(Strin
 /// Starts a syslog server for TCP. Returns its address, and the messages that it will get.
 pub(crate) fn syslog_tcp() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, messages) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let address = listener.local_addr().unwrap();
+    let messages = Arc::new(Mutex::new(Vec::new()));
     let got = Arc::clone(&messages);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -108,7 +111,8 @@ pub(crate) fn syslog_tcp() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
 /// Starts a syslog server for UDP, like [`syslog_tcp`].
 pub(crate) fn syslog_udp() -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (address, messages) = (socket.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let address = socket.local_addr().unwrap();
+    let messages = Arc::new(Mutex::new(Vec::new()));
     let got = Arc::clone(&messages);
     std::thread::spawn(move || {
         let mut buffer = [0; 1 << 16];

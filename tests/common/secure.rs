@@ -97,7 +97,8 @@ impl SecureCluster {
 
     /// Starts a further server, and waits until it votes.
     pub(crate) fn add_server(&mut self, server: &str) {
-        let (url, token) = (self.url("s1"), self.token(&["join-token", "create", "--as-server"]));
+        let url = self.url("s1");
+        let token = self.token(&["join-token", "create", "--as-server"]);
         self.server(server, &["--join", &url, "--token", &token]);
         self.until("it votes", &["member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();

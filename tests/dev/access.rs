@@ -86,7 +86,8 @@ fn bad_requests_change_nothing() {
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
     let before = cluster.status();
-    let (api, authorization) = (before["api"].as_str().unwrap(), cluster.authorization());
+    let api = before["api"].as_str().unwrap();
+    let authorization = cluster.authorization();
     let spec = |change: Value| {
         let mut spec = environment.json(["check".as_ref(), file.as_os_str(), "--json".as_ref()]);
         let target = spec.as_object_mut().unwrap();
@@ -129,7 +130,8 @@ fn bad_requests_change_nothing() {
 #[test]
 fn a_cluster_obeys_only_who_has_its_token() {
     use std::os::unix::fs::PermissionsExt as _;
-    let (environment, mut other) = (TestEnvironment::new(), TestEnvironment::new());
+    let environment = TestEnvironment::new();
+    let mut other = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
     let running = cluster.running();

@@ -43,7 +43,8 @@ fn an_addon_refuses_commands_that_are_not_for_its_platform() {
 
 #[test]
 fn files_are_the_same_each_time_and_a_program_of_the_node_is_refused() {
-    let (environment, shop) = (TestEnvironment::new(), example("shop"));
+    let environment = TestEnvironment::new();
+    let shop = example("shop");
     for target in ["kubernetes", "nomad"] {
         for out in ["first", "second"] {
             environment.ok(["compile", shop.to_str().unwrap(), "--target", target, "--out", out]);

@@ -25,7 +25,8 @@ socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTT
 
 /// Starts a node with room for five replicas of `web`, whose queue has the length `load`.
 fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster<'e> {
-    let (program, load) = (environment.write("worker.py", WORKER), environment.write("load", load));
+    let program = environment.write("worker.py", WORKER);
+    let load = environment.write("load", load);
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = 5, memory = "4GiB")
@@ -75,7 +76,8 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
     says("to 5 replicas: no node or quota has room for more");
 
     // The next leader goes on.
-    let (leader, running) = (cluster.status()["leader"].clone(), cluster.running());
+    let leader = cluster.status()["leader"].clone();
+    let running = cluster.running();
     kill(&running["servers"].as_array().unwrap().iter().find(|server| server["name"] == leader).unwrap()["pid"]);
     load("20");
     until_it_has(&cluster, 2);

@@ -71,8 +71,10 @@ impl Fleet {
     fn agent(&mut self, node: &'static str, more: &[&str]) {
         let root = self.root(node);
         let path = |name: &str| root.join(name).display().to_string();
-        let (profile, run, reboot, boot_id) =
-            (path("profiles/system"), path("run"), path("bin/reboot"), path("boot-id"));
+        let profile = path("profiles/system");
+        let run = path("run");
+        let reboot = path("bin/reboot");
+        let boot_id = path("boot-id");
         let mut arguments = vec!["--system-profile", &profile, "--system-run", &run];
         arguments.extend(["--reboot-command", &reboot, "--boot-id", &boot_id]);
         arguments.extend(more);
@@ -174,7 +176,8 @@ fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
     // The node itself knows the difference between two of its generations.
     let of = |at: usize| entries[at]["generation"].to_string();
     let text = environment.ok(["diff", "n3", &of(3), &of(2)]);
-    let (v2, v3) = (short(&fleet.system("v2")), short(&fleet.system("v3")));
+    let v2 = short(&fleet.system("v2"));
+    let v3 = short(&fleet.system("v3"));
     assert!(text.contains(&format!("~ system  {v2} → {v3}")), "{text}");
     assert!(text.contains("~ package kernel 1 → other") || text.contains("+ package kernel"), "{text}");
     let wrong = environment.run(["diff", "n3", "1", "4711"]);

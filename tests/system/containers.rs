@@ -77,7 +77,9 @@ fn serve_hostile(image: &TestImage) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let challenge = format!("401 No\r\nWWW-Authenticate: Bearer realm=\"http://{address}/token\",service=\"s\"");
-    let (manifest, config, layer) = (image.manifest(), image.config(), image.layers().remove(0));
+    let manifest = image.manifest();
+    let config = image.config();
+    let layer = image.layers().remove(0);
     let of_config =
         serde_json::from_slice::<Value>(&manifest).unwrap()["config"]["digest"].as_str().unwrap().to_owned();
     std::thread::spawn(move || {

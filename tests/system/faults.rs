@@ -56,15 +56,17 @@ impl Fleet {
     }
 
     fn server(&mut self, host: u16, more: &[&str]) {
-        let (name, listen) = (format!("s{host}"), format!("{}:7700", Hosts::address(host)));
+        let name = format!("s{host}");
+        let listen = format!("{}:7700", Hosts::address(host));
         let mut arguments = vec!["server", "--name", &name, "--listen", &listen];
         arguments.extend(more);
         self.spawn(host, &arguments);
     }
 
     fn agent(&mut self, host: u16, more: &[&str]) {
-        let (name, address, servers) =
-            (format!("n{host}"), Hosts::address(host).to_string(), SERVERS.map(url).join(","));
+        let name = format!("n{host}");
+        let address = Hosts::address(host).to_string();
+        let servers = SERVERS.map(url).join(",");
         let mut arguments = vec!["agent", "--node", &name, "--address", &address, "--server", &servers];
         arguments.extend(more);
         self.spawn(host, &arguments);

@@ -26,7 +26,8 @@ fn talks_to(cluster: &SecureCluster, node: &str, address: &str) -> bool {
 #[test]
 fn agents_move_to_the_leader_and_outlast_one_that_stands_still() {
     require::program("ss");
-    let (mut cluster, nodes) = (SecureCluster::start(), ["n1", "n2", "n3", "n4"]);
+    let mut cluster = SecureCluster::start();
+    let nodes = ["n1", "n2", "n3", "n4"];
     cluster.add_server("s2");
     cluster.add_server("s3");
     for node in nodes {
@@ -65,7 +66,8 @@ fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let options = HttpOptions { idle: Duration::from_secs(600), ..HttpOptions::default() };
     let client = Client::over(keyring.http(options, ExpectedPeer::Server), [cluster.url("s1")]);
     // An agent that has started after a removal may join again, so only its certificate speaks against this one.
-    let (node, alive) = (Name::new("n1").unwrap(), Alive::new(Timestamp::from_millis(4_000_000_000_000), 1));
+    let node = Name::new("n1").unwrap();
+    let alive = Alive::new(Timestamp::from_millis(4_000_000_000_000), 1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let mut stream = HeartbeatStream::default();
     wait_for("a stream", || runtime.block_on(stream.send(&client, &node, &alive)).is_ok() && stream.is_open());

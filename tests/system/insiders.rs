@@ -44,7 +44,8 @@ fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
-    let (folder, url) = (cluster.data("n1"), cluster.url("s1"));
+    let folder = cluster.data("n1");
+    let url = cluster.url("s1");
     let heartbeat = |started: u64, more: Value| {
         let mut heartbeat = json!({
             "started": started, "number": 1, "address": "127.77.0.1", "api": "https://127.77.0.1:7800",
@@ -166,7 +167,8 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     }
 
     // Backups and the node's access to its secret are in the audit log, and reach the collector.
-    let (backup, key) = (cluster.environment.path("backup"), cluster.environment.path("key"));
+    let backup = cluster.environment.path("backup");
+    let key = cluster.environment.path("key");
     cluster.environment.ok(["backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
     // Nobody has an admin's token any more, but one can be created on the machine of a server.
     fs::remove_dir_all(cluster.environment.path("home")).unwrap();

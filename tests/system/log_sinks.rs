@@ -47,8 +47,10 @@ fn loki_lines(server: &LogServer) -> Vec<String> {
 #[test]
 fn every_protocol_gets_every_line() {
     let environment = TestEnvironment::new();
-    let (loki, otlp) = (LogServer::start(), LogServer::start());
-    let ((tcp, by_tcp), (udp, by_udp)) = (syslog_tcp(), syslog_udp());
+    let loki = LogServer::start();
+    let otlp = LogServer::start();
+    let (tcp, by_tcp) = syslog_tcp();
+    let (udp, by_udp) = syslog_udp();
     let taken = environment.path("taken");
     let orphan = environment.path("orphan");
     let script = format!("#!/bin/sh\nsetsid sleep 600 &\necho /proc/$! > {orphan:?}\ncat >> {taken:?}\n");

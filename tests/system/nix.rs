@@ -92,7 +92,8 @@ fn each_is_evaluated_once_and_what_is_the_same_never_again() {
     shop.write("web", 200, "changed");
     let changed = shop.build();
     assert_eq!((changed["evaluated"].as_u64(), shop.evaluations()), (Some(1), 3));
-    let (before, after) = (Shop::paths(&first), Shop::paths(&changed));
+    let before = Shop::paths(&first);
+    let after = Shop::paths(&changed);
     assert_eq!(before[0], after[0], "api is what it was");
     assert_ne!(before[1], after[1]);
 
@@ -277,7 +278,8 @@ fn configurations_of_a_flake_become_nodes() {
     environment.write("infra/nixos.nix", icefield_lab::NIXOS);
     let infra = environment.path("infra");
     let file = environment.path("fleet.star");
-    let (folder, out) = (infra.to_str().unwrap(), file.to_str().unwrap());
+    let folder = infra.to_str().unwrap();
+    let out = file.to_str().unwrap();
     let import = || environment.run(["import", folder, "--out", out, "--cpu", "2"]);
 
     let outcome = import();

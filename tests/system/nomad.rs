@@ -44,7 +44,8 @@ impl NomadModel {
         self.index += 1;
         self.registered.push(text(&job["ID"]).into());
         let versions = self.jobs.entry(text(&job["ID"]).into()).or_default();
-        (job["Version"], job["JobModifyIndex"]) = (versions.len().into(), self.index.into());
+        job["Version"] = versions.len().into();
+        job["JobModifyIndex"] = self.index.into();
         job["Stable"] = (deployment(&job)["Status"] == "successful").into();
         versions.push(job);
     }
@@ -142,7 +143,8 @@ if var("agent", default = True):
 
 #[test]
 fn jobs_are_planned_run_followed_and_reverted() {
-    let (mut environment, model) = (TestEnvironment::new(), Arc::<Mutex<NomadModel>>::default());
+    let mut environment = TestEnvironment::new();
+    let model = Arc::<Mutex<NomadModel>>::default();
     environment.write("icefield.star", FILE);
     environment.set("NOMAD_ADDR", serve(Arc::clone(&model)));
     assert_has(&environment.run(["plan", "--on", "nomad"]).stderr, &["403", "Permission denied"]);

@@ -119,7 +119,8 @@ impl Shop {
         let name = format!("n{node}");
         let token = self.cluster.token(&["join-token", "create", "--node", &name]);
         let at = |part: &str| self.cluster.environment.path(part).display().to_string();
-        let (store, real) = (at("store"), at(&format!("{name}-store")));
+        let store = at("store");
+        let real = at(&format!("{name}-store"));
         let store = format!("local?store={store}&real={real}&state={real}/../{name}-state&log={real}/../{name}-log");
         let variables = BTreeMap::from([
             ("ICEFIELD_NIX_STORE".to_owned(), store),

@@ -7,8 +7,8 @@ use std::process::Command;
 
 use icefield_api::{EnrolRequest, ErrorCode};
 use icefield_client::{Client, ClientError, Http, HttpOptions};
-use icefield_provision::boot::ClockCheck;
 use icefield_pki::{Identity, JoinToken, KeyPair, joining_config};
+use icefield_provision::boot::ClockCheck;
 use icefield_spec::{MachineFacts, Millis, Timestamp};
 use serde_json::Value;
 
@@ -104,7 +104,8 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
 
     // An answer that was lost is given again, until another machine has the name.
     let first = answers.iter().position(|answer| answer.starts_with("web-")).unwrap();
-    let (name, repeated) = (answers[first].as_str(), &requests[first..=first]);
+    let name = answers[first].as_str();
+    let repeated = &requests[first..=first];
     assert_eq!(enrol(&cluster, repeated), [name]);
     cluster.environment.ok(["node", "remove", name, "--force"]);
     assert!(enrol(&cluster, repeated)[0].contains("no longer belongs"));

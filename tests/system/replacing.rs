@@ -12,7 +12,8 @@ use crate::common::secure::{SecureCluster, wait_for};
 
 /// Joins a new server, in place of `replaces` if that is given, and waits until it is a voter.
 fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&str>) {
-    let (url, token) = (cluster.url(by), cluster.token(&["join-token", "create", "--as-server"]));
+    let url = cluster.url(by);
+    let token = cluster.token(&["join-token", "create", "--as-server"]);
     let mut arguments = vec!["--join", &url, "--token", &token];
     arguments.extend(replaces.iter().flat_map(|replaced| ["--replace", replaced]));
     cluster.server(server, &arguments);

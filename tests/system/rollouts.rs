@@ -107,9 +107,11 @@ struct Caller {
 impl Caller {
     fn start(cluster: &DevCluster<'_>) -> Self {
         let dns: SocketAddr = cluster.running()["nodes"][0]["dns"].as_str().unwrap().parse().unwrap();
-        let (ends, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let ends = Arc::new(AtomicBool::new(false));
+        let calls = Arc::new(AtomicU64::new(0));
         let start = |dns_use| {
-            let (over, counted) = (Arc::clone(&ends), Arc::clone(&calls));
+            let over = Arc::clone(&ends);
+            let counted = Arc::clone(&calls);
             std::thread::spawn(move || call(dns, dns_use, &over, &counted))
         };
         let threads = [DnsUse::Uncached, DnsUse::Cached].map(start).into();
@@ -133,7 +135,8 @@ impl Caller {
 
 /// Calls the service until `over` is true. Returns the failed calls.
 fn call(dns: SocketAddr, dns_use: DnsUse, over: &AtomicBool, calls: &AtomicU64) -> Vec<String> {
-    let (mut failures, mut known) = (Vec::new(), None::<ResolvedService>);
+    let mut failures = Vec::new();
+    let mut known = None::<ResolvedService>;
     for at in 0_usize.. {
         if over.load(Ordering::Relaxed) {
             break;

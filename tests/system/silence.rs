@@ -69,7 +69,8 @@ fn replicas_outlast_an_agent_that_is_upgraded() {
 fn what_is_tied_to_a_lost_node_is_taken_back_as_it_is() {
     let mut cluster = cluster();
     let tied = |cluster: &SecureCluster| ["db", "log"].map(|service| replicas(cluster, service));
-    let (before, start) = (tied(&cluster), Instant::now());
+    let before = tied(&cluster);
+    let start = Instant::now();
     cluster.kill("n1");
     until_it_is(&cluster, "lost");
     // The lease starts at the last heartbeat, which was at most half a second before.

@@ -31,7 +31,8 @@ while True:
 
 /// Starts `web`, which runs [`HOG`] with the file `load`.
 fn start<'e>(environment: &'e TestEnvironment, size: &str) -> DevCluster<'e> {
-    let (program, load) = (environment.write("hog.py", HOG), environment.write("load", "1"));
+    let program = environment.write("hog.py", HOG);
+    let load = environment.write("load", "1");
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = 4, memory = "4GiB")
@@ -169,7 +170,8 @@ fn errors_of_a_disk_become_a_risk_of_the_node() {
     let text = "cluster(\"c\")\nnode(\"n1\", cpu = 1, memory = \"1GiB\")\ntelemetry(every = \"1s\")\n";
     let file = environment.write("icefield.star", &format!("{text}placement(risks = \"report\")"));
     let cluster = DevCluster::start(&environment, &file, None);
-    let (url, mut errors) = (format!("{}/v1/nodes/n1/sample", cluster.status()["api"].as_str().unwrap()), 1_000_000);
+    let url = format!("{}/v1/nodes/n1/sample", cluster.status()["api"].as_str().unwrap());
+    let mut errors = 1_000_000;
     wait_for("the risk", || {
         errors += 1;
         let sample =

@@ -155,7 +155,8 @@ fn a_large_pool_has_further_states_which_go_when_it_shrinks() {
     environment.set("ICEFIELD_SECRET_TOKEN", "abcdef.0123456789abcdef");
     let made = environment.ok(["machine", "apply", "--yes"]);
     assert!(position(&made, "k-501: planned once") < position(&made, "+ k-501: 1 machine"), "{made}");
-    let (main, further) = (state(&environment, "main"), state(&environment, "k-501"));
+    let main = state(&environment, "main");
+    let further = state(&environment, "k-501");
     let machine = &further["resources"][0]["instances"][0]["attributes"];
     assert_eq!(machine["triggers_replace"]["value"], main["resources"][0]["instances"][0]["attributes"]["id"]);
     assert!(machine["input"]["value"].as_str().unwrap().contains("\"hostname\": \"k-501\""));

@@ -74,7 +74,8 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     let mut cluster = SecureCluster::start();
     let disk = SmallDisk::mount(&cluster.data("s2"), "128m");
     for server in ["s2", "s3"] {
-        let (url, token) = (cluster.url("s1"), cluster.token(&["join-token", "create", "--as-server"]));
+        let url = cluster.url("s1");
+        let token = cluster.token(&["join-token", "create", "--as-server"]);
         cluster.server(server, &["--join", &url, "--token", &token]);
         cluster.until("it votes", &["member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();

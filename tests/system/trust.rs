@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityFolder, Keyring, KeyringContent, join};
 use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
-use icefield_spec::{Name, Timestamp};
 use icefield_secrets::{AuthorityRecord, ClusterKey, SealedClusterKey, ServerKey};
+use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
 
 use crate::common::Outcome;
@@ -39,7 +39,8 @@ fn refusal<T>(answer: Result<T, icefield_client::ClientError>) -> String {
 
 /// Waits until the server at `url` gives a node its secrets, which only that node may read.
 fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
-    let (folder, path) = (cluster.data(node), format!("{url}/v1/nodes/{node}/secrets"));
+    let folder = cluster.data(node);
+    let path = format!("{url}/v1/nodes/{node}/secrets");
     wait_for(node, || folder.join("identity.pem").exists() && get_as(&folder, &path).0 == 200);
 }
 
@@ -141,7 +142,8 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     cluster.add_server("s2");
     cluster.add_server("s3");
     let port = cluster.address("agent").rsplit_once(':').unwrap().1.to_owned();
-    let (listen, token) = (format!("127.77.0.1:{port}"), cluster.token(&["join-token", "create", "--node", "n1"]));
+    let listen = format!("127.77.0.1:{port}");
+    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &listen]);
     // The identity of s3, as an attacker has it who has taken over that machine.
     let thief = KeyringContent::new(held(&cluster.data("s3")).bundle, held(&cluster.data("s3")).credential);
@@ -225,7 +227,8 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     cluster.kill("s1");
 
     let restore = |cluster: &mut SecureCluster, server: &str, more: &[&str]| {
-        let (address, data) = (cluster.address(server), cluster.data(server));
+        let address = cluster.address(server);
+        let data = cluster.data(server);
         let arguments = ["restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
         cluster.environment.run([&arguments[..], &[data.to_str().unwrap()], more].concat())
     };
@@ -251,7 +254,8 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let done = restore(&mut cluster, "s9", &["--without-secrets"]);
     assert!(done.code == Some(0) && done.stdout.contains("--rejoin"), "{done:#?}");
     cluster.server("s9", &[]);
-    let (url, token) = (cluster.url("s9"), cluster.data("s9").join("admin-token"));
+    let url = cluster.url("s9");
+    let token = cluster.data("s9").join("admin-token");
     wait_for("the first admin's token", || token.exists());
     let token = fs::read_to_string(token).unwrap();
     wait_for("the login", || cluster.environment.run(["login", &url, "--token", token.trim()]).code == Some(0));
@@ -268,7 +272,8 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
 fn an_agent_leaves_the_folder_of_a_server_alone() {
     let cluster = SecureCluster::start();
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
-    let (folder, url) = (cluster.data("s1"), cluster.url("s1"));
+    let folder = cluster.data("s1");
+    let url = cluster.url("s1");
     let identity = fs::read(folder.join("identity.pem")).unwrap();
     let arguments = ["agent", "--node", "n1", "--address", "127.77.0.1", "--server", &url, "--join", &token, "--data"];
     let refused = cluster.environment.run(arguments.into_iter().chain([folder.to_str().unwrap()]).collect::<Vec<_>>());

@@ -135,7 +135,8 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     );
     let (node, moved) = shop.home("db");
     assert_eq!(node, other);
-    let (old, new) = (complete(&folder), complete(&moved));
+    let old = complete(&folder);
+    let new = complete(&moved);
     wait_for("new data", || complete(&moved) > new);
     assert!(old > 20 && new >= old, "{old} {new}");
     assert_eq!(complete(&folder), old, "the original stays as it was");

@@ -54,8 +54,8 @@ pub async fn carry(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<V
 
 /// Returns a Deployment of pods that do nothing, take the room of a service's replicas, and give way to them.
 fn placeholders(rollout: &Rollout, count: u32) -> Object {
-    let (ObjectId { namespace, name, .. }, pod) =
-        (rollout.live.id(), &rollout.record.target.0["spec"]["template"]["spec"]);
+    let ObjectId { namespace, name, .. } = rollout.live.id();
+    let pod = &rollout.record.target.0["spec"]["template"]["spec"];
     let labels = json!({ RESERVATION: name, keys::PLACEMENT: keys::ENGINE });
     let security = json!({
         "runAsUser": 65535,

@@ -158,7 +158,9 @@ impl Kubernetes {
 
     /// Returns the objects that a label selector selects: in one namespace, or in all if `namespace` is empty.
     pub async fn list(&self, kind: &str, namespace: &str, selector: &str) -> Result<Vec<Object>, ApiError> {
-        let (collection, mut objects, mut from) = (collection(kind, namespace)?, Vec::new(), String::new());
+        let collection = collection(kind, namespace)?;
+        let mut objects = Vec::new();
+        let mut from = String::new();
         loop {
             let path =
                 format!("{collection}?limit=500&labelSelector={}&continue={}", encoded(selector), encoded(&from));

@@ -38,7 +38,8 @@ pub enum Location {
 
 fn object(kind: &str, mut fields: Value) -> Object {
     let kind = Kind::named(kind).expect("the table has all kinds of the bridge");
-    (fields["apiVersion"], fields["kind"]) = (kind.api_version.into(), kind.name.into());
+    fields["apiVersion"] = kind.api_version.into();
+    fields["kind"] = kind.name.into();
     fields["metadata"] = match kind.name {
         "Namespace" => json!({ "name": NAMESPACE }),
         _ if kind.is_namespaced => json!({ "name": NAME, "namespace": NAMESPACE }),

@@ -80,7 +80,8 @@ pub(crate) async fn active_scopes(api: &Kubernetes) -> Result<Vec<Scope>, ApiErr
 
 /// Takes one step of each rollout. Returns them as they were before it, each with the error of its step.
 pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Option<ApiError>)>, ApiError> {
-    let (rollouts, now) = (read(api, scope).await?, api.now().await?);
+    let rollouts = read(api, scope).await?;
+    let now = api.now().await?;
     let may_start =
         |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.awaited(all).is_none();
     // An apply writes dependencies first. Only a list that is newer than the dependent workload is sure to show that.
@@ -181,7 +182,8 @@ impl Rollout {
     /// Changes the record as a person asks. Returns false if `change` does, and then writes nothing.
     pub async fn change(&self, api: &Kubernetes, change: impl Fn(&mut Record, i64) -> bool) -> Result<bool, ApiError> {
         const ATTEMPTS: usize = 20;
-        let (now, mut attempt) = (api.now().await?, 0);
+        let now = api.now().await?;
+        let mut attempt = 0;
         loop {
             let live = api.get(&self.live.id()).await?;
             let Some(mut record) = live.as_ref().and_then(Record::of) else { return Ok(false) };

@@ -71,7 +71,8 @@ impl Nomad {
         if let Some(body) = body {
             request = request.json(body);
         }
-        let (mut answer, mut bytes) = (request.send().await.map_err(unreachable)?, Vec::new());
+        let mut answer = request.send().await.map_err(unreachable)?;
+        let mut bytes = Vec::new();
         while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
             bytes.extend(chunk);
             if bytes.len() > LARGEST {

@@ -71,8 +71,9 @@ async fn own_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
 /// Shows the changes that a spec makes, and makes them if that is the intent.
 pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<u8, CommandError> {
     let DeployTask { on, take_over, allow_unplaced, intent, .. } = *task;
-    let (nomad, jobs, cluster) =
-        (Nomad::connect(on)?, compile(&loaded.spec, &loaded.packages)?, loaded.spec.cluster.as_str());
+    let nomad = Nomad::connect(on)?;
+    let jobs = compile(&loaded.spec, &loaded.packages)?;
+    let cluster = loaded.spec.cluster.as_str();
     let mut planned = Vec::new();
     for declared in &jobs.jobs {
         planned.push(plan_job(&nomad, declared, cluster, take_over).await?);
@@ -244,7 +245,8 @@ async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandErr
 }
 
 pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>) -> Result<u8, CommandError> {
-    let (nomad, mut states) = (Nomad::connect(on)?, Vec::new());
+    let nomad = Nomad::connect(on)?;
+    let mut states = Vec::new();
     let jobs = if let Some(service) = service { vec![named(&nomad, service).await?] } else { own_jobs(&nomad).await? };
     for listed in &jobs {
         let job = nomad.get(&job_path(text(&listed["ID"]), "")).await?;

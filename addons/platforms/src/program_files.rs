@@ -19,7 +19,8 @@ pub(super) fn read(spec: &Spec) -> Result<PackageFiles, CommandError> {
         let nar = packages::open()?.open_nar(&name.parse().map_err(io::Error::other)?)?;
         let Some((nar, _)) = nar.filter(|(_, size)| *size <= PackageFile::MAX_TOTAL) else { continue };
         let folder = tempfile::tempdir()?;
-        let (unpacked, mut files) = (UnpackedPackages::new(folder.path()), Vec::new());
+        let unpacked = UnpackedPackages::new(folder.path());
+        let mut files = Vec::new();
         unpacked.add(name, nar)?;
         if collect(&unpacked.path(name), "", &mut files)? {
             files.sort_by(|a, b| a.path.cmp(&b.path));

@@ -127,7 +127,8 @@ fn admits(policy: &Object, principal: &str, call: &Call<'_>, sees_requests: bool
         patterns.as_array().is_none_or(|all| all.iter().any(|own| fits(own.as_str().unwrap())))
     };
     policy.items("/spec/rules").iter().any(|rule| {
-        let (source, operation) = (&rule["from"][0]["source"], &rule["to"][0]["operation"]);
+        let source = &rule["from"][0]["source"];
+        let operation = &rule["to"][0]["operation"];
         has(&source["principals"], principal)
             && has(&source["namespaces"], principal.split('/').nth(2).unwrap())
             && has(&operation["ports"], &call.port.to_string())

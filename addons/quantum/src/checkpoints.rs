@@ -142,7 +142,8 @@ impl<'a> Checkpoints<'a> {
         let check = || {
             let mut file = File::open(self.path(part))?;
             let length = content_length(&file)?;
-            let (mut hasher, mut stored) = (self.hasher(part), [0; blake3::OUT_LEN]);
+            let mut hasher = self.hasher(part);
+            let mut stored = [0; blake3::OUT_LEN];
             hasher.update_reader((&mut file).take(length))?;
             file.read_exact(&mut stored).map(|()| hasher.finalize() == stored)
         };
@@ -265,7 +266,8 @@ mod tests {
 
     #[test]
     fn a_damaged_or_foreign_file_is_not_restored() {
-        let (folder, links) = (tempfile::tempdir().unwrap(), Links::alone());
+        let folder = tempfile::tempdir().unwrap();
+        let links = Links::alone();
         let of = |task: &[u8]| Checkpoints::new(folder.path(), blake3::hash(task), &links);
         let restored =
             |task: &[u8]| of(task).restore().unwrap().map(|(step, state)| (step, io::read_to_string(state).unwrap()));

@@ -148,7 +148,8 @@ fn count_checked(instructions: &[Instruction], lowered: &Lowered) -> Result<usiz
             Instruction::Barrier { .. } => 0,
             Instruction::Gate { gate, targets } | Instruction::Conditional { gate, targets, .. } => {
                 if let Some(at) = (1..targets.len()).find(|at| targets[..*at].contains(&targets[*at])) {
-                    let (name, qubit) = (gate.name(), targets[at]);
+                    let name = gate.name();
+                    let qubit = targets[at];
                     return Err(lowered.error(format!("a gate `{name}` on qubit {qubit} and itself is not unitary")));
                 }
                 1

@@ -82,7 +82,8 @@ struct Attempts {
 
 impl Attempts {
     async fn until_end(&self) -> RunState {
-        let (mut interruptions, mut furthest) = (0, None);
+        let mut interruptions = 0;
+        let mut furthest = None;
         loop {
             let (result, saved) = self.attempt().await;
             interruptions = if saved > furthest { 1 } else { interruptions + 1 };
@@ -109,7 +110,9 @@ impl Attempts {
             Some(network) => network.connect().await,
             None => Links::alone(),
         });
-        let (task, folder, state) = (Arc::clone(&self.task), self.folder.clone(), Arc::clone(&self.state));
+        let task = Arc::clone(&self.task);
+        let folder = self.folder.clone();
+        let state = Arc::clone(&self.state);
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // The runtime would wait for a blocking task of its own when it ends.
         let started = thread::Builder::new().stack_size(16 << 20).spawn(move || {

@@ -92,7 +92,8 @@ pub(crate) struct SchedulingRun {
 }
 
 pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<BridgeFigures, Failure> {
-    let (folder, binary) = (tempfile::tempdir()?, std::path::absolute(binary(common)?)?);
+    let folder = tempfile::tempdir()?;
+    let binary = std::path::absolute(binary(common)?)?;
     fs::write(folder.path().join("icefield.star"), FLEET)?;
     let icefield = |words: String| -> Result<Vec<u8>, Failure> {
         let output = Command::new(&binary).args(words.split(' ')).current_dir(folder.path()).output()?;
@@ -108,7 +109,8 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
     let variables = format!("-Dnodes={nodes} -Dservices={services} -Dmost={most_replicas} -Dlarge={large_cores}");
     let spec = icefield(format!("check --json {variables}"))?;
     let spec = serde_json::from_slice::<Spec>(&spec)?.resolve();
-    let (mut stock, mut bridge) = (Vec::new(), Vec::new());
+    let mut stock = Vec::new();
+    let mut bridge = Vec::new();
     for _ in 0..arguments.runs {
         stock.push(schedule(&spec, None, arguments.qps)?);
         bridge.push(schedule(&spec, Some(&binary), arguments.qps)?);
@@ -198,7 +200,9 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
             .env("KUBECONFIG", plane.kubeconfig())
             .output()?;
     }
-    let (start, mut seconds, mut bound) = (Instant::now(), 0.0, BTreeSet::new());
+    let start = Instant::now();
+    let mut seconds = 0.0;
+    let mut bound = BTreeSet::new();
     plane.start_scheduler(&format!("--kube-api-qps={qps} --kube-api-burst={}", 2 * qps));
     bridge.into_iter().for_each(|bridge| plane.run(&format!("{bridge} run --listen {address}")));
     plane.admin.watch(BOUND_PODS, |pod| {
@@ -261,7 +265,8 @@ fn replicas(spec: &Spec) -> impl Iterator<Item = ReplicaId> {
 fn cost(spec: &Spec, hosts: &BTreeMap<Name, Host>, placement: &Placement) -> u64 {
     let mut points = 0;
     for (name, service) in &spec.services {
-        let (rules, mut placed) = (&service.rules, 0);
+        let rules = &service.rules;
+        let mut placed = 0;
         let mut neighbours: BTreeMap<(usize, Option<&String>), u64> = BTreeMap::new();
         let weight = |rule: &Prefer| u64::from(rule.weight.unsigned_abs());
         for labels in placement.service(name.as_str()).map(|(_, assignment)| &hosts[&assignment.node].labels) {

@@ -15,7 +15,8 @@ fn measure(arguments: &[&str]) -> Value {
         command.env("TMPDIR", "/dev/shm");
     }
     let output = command.args(arguments).arg("--json").output().unwrap();
-    let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let error = String::from_utf8_lossy(&output.stderr);
     serde_json::from_str(&out).unwrap_or_else(|reason| panic!("{reason}: {}\n{error}\n{out}", output.status))
 }
 

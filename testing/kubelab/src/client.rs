@@ -39,7 +39,8 @@ impl ApiClient {
         let request = if body.is_null() { request } else { request.body(body.to_string()) };
         self.runtime.block_on(async {
             let Ok(answer) = request.send().await else { return (0, Value::Null) };
-            let (status, text) = (answer.status().as_u16(), answer.text().await.unwrap_or_default());
+            let status = answer.status().as_u16();
+            let text = answer.text().await.unwrap_or_default();
             (status, serde_json::from_str(&text).unwrap_or(text.into()))
         })
     }
@@ -75,7 +76,8 @@ impl ApiClient {
             // The server ends a watch that falls behind. A new one begins with all objects as they are.
             loop {
                 let request = self.http.get(format!("{}{path}&watch=1", self.url)).bearer_auth(&self.token);
-                let (mut answer, mut buffer) = (request.send().await.unwrap(), Vec::new());
+                let mut answer = request.send().await.unwrap();
+                let mut buffer = Vec::new();
                 loop {
                     let Ok(chunk) = tokio::time::timeout(Duration::from_secs(20), answer.chunk()).await else { return };
                     let Ok(Some(chunk)) = chunk else { break };

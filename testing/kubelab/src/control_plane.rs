@@ -25,7 +25,8 @@ impl ControlPlane {
     /// Starts etcd and the API server, and waits until they answer.
     pub fn start() -> Self {
         let [client, peer, api] = [(); 3].map(|()| reserve_port().unwrap());
-        let (folder, url) = (tempfile::tempdir().unwrap(), format!("https://{api}"));
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("https://{api}");
         fs::write(folder.path().join("tokens"), format!("{ADMIN},admin,1,system:masters\n")).unwrap();
         let mut plane = Self { processes: Vec::new(), folder, admin: ApiClient::new(&url, ADMIN), url };
         plane.run(&format!(

@@ -22,7 +22,8 @@ pub struct SimulatedKubelets {
 impl SimulatedKubelets {
     /// Starts them. They end with this value.
     pub fn start(plane: &ControlPlane) -> Self {
-        let (api, volumes) = (plane.admin.for_another_thread(), plane.path("volumes").display().to_string());
+        let api = plane.admin.for_another_thread();
+        let volumes = plane.path("volumes").display().to_string();
         let is_over = Arc::new(AtomicBool::new(false));
         let has_ended = Arc::clone(&is_over);
         let thread = std::thread::spawn(move || {
@@ -48,7 +49,8 @@ fn text(value: &Value) -> &str {
 }
 
 fn play(api: &ApiClient, pod: &Value) {
-    let (meta, container) = (&pod["metadata"], &pod["spec"]["containers"][0]);
+    let meta = &pod["metadata"];
+    let container = &pod["spec"]["containers"][0];
     let path = format!("/api/v1/namespaces/{}/pods/{}", text(&meta["namespace"]), text(&meta["name"]));
     if meta["deletionTimestamp"].is_string() {
         api.send("DELETE", &path, &json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": meta["uid"] } }));
@@ -57,8 +59,8 @@ fn play(api: &ApiClient, pod: &Value) {
         return;
     }
     let is_broken = container["env"].as_array().into_iter().flatten().any(|variable| variable["value"] == BROKEN);
-    let (is_job, now) =
-        (pod["spec"]["restartPolicy"] == "Never", jiff::Timestamp::try_from(SystemTime::now()).unwrap());
+    let is_job = pod["spec"]["restartPolicy"] == "Never";
+    let now = jiff::Timestamp::try_from(SystemTime::now()).unwrap();
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let is_ready = !is_broken && !is_job;
     let ended = json!({ "terminated": { "exitCode": u8::from(is_broken), "reason": "Error", "finishedAt": now } });

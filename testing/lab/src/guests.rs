@@ -136,7 +136,8 @@ fn module_name(path: &str) -> String {
 /// Moves a module from `available` into the initramfs, and lists it in `order` after its dependencies.
 fn add_module(work: &Path, name: &str, available: &mut BTreeMap<String, &str>, order: &mut String) {
     let Some(path) = available.remove(name) else { return };
-    let (reader, copy) = (if path.ends_with(".xz") { "xzcat" } else { "cat" }, format!("root/modules/{name}.ko"));
+    let reader = if path.ends_with(".xz") { "xzcat" } else { "cat" };
+    let copy = format!("root/modules/{name}.ko");
     shell(work, &format!("{BUSYBOX} {reader} {path} > {copy}"));
     let module = fs::read(work.join(copy)).expect("cannot read a module");
     let dependencies = module.split(|byte| *byte == 0).find_map(|text| text.strip_prefix(b"depends="));

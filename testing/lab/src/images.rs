@@ -247,7 +247,8 @@ impl TestRegistry {
 
     /// Returns variables that give Podman a storage in [`Self::folder`], and this registry in the place of `docker.io`.
     pub fn podman_environment(&self) -> Vec<(String, String)> {
-        let (address, folder) = (self.address, self.folder().display());
+        let address = self.address;
+        let folder = self.folder().display();
         let registries = format!(
             "unqualified-search-registries = ['docker.io']\n\
              [[registry]]\nprefix = 'docker.io'\nlocation = '{address}'\ninsecure = true\n\

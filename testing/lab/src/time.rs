@@ -166,7 +166,8 @@ impl OldReceiver {
         let device =
             ptsname(&line, Vec::new()).expect("the pseudo-terminal has no name").to_string_lossy().into_owned();
         let receiver = Self { device, has_fix: Arc::default() };
-        let (has_fix, mut line) = (Arc::downgrade(&receiver.has_fix), File::from(line));
+        let has_fix = Arc::downgrade(&receiver.has_fix);
+        let mut line = File::from(line);
         spawn(move || {
             loop {
                 let second = now().as_secs() + 1;

@@ -93,7 +93,8 @@ impl SpecVariant {
             ("cart", service(cart, unit(&self.versions[4], 100))),
         ];
         // Each service is updated in a different way, so that the invariants check the limits of every strategy.
-        (services[0].1.update.max_unavailable, services[0].1.update.max_surge) = (0, 1);
+        services[0].1.update.max_unavailable = 0;
+        services[0].1.update.max_surge = 1;
         let hold = Wait::Hold(Millis::new(400));
         services[1].1.update.kind = Strategy::BlueGreen { wait: hold, keep: Millis::new(600) };
         let wait = if self.confirms { Wait::Confirm } else { hold };

@@ -148,6 +148,7 @@ impl Contact {
         if self.server != server || now.saturating_sub(self.until) > Self::GAP {
             self.since = now;
         }
-        (self.server, self.until) = (server, now);
+        self.server = server;
+        self.until = now;
     }
 }

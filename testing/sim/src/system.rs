@@ -151,7 +151,8 @@ impl System {
             SystemState::Rebooting | SystemState::RollingBack => return,
             _ => {}
         }
-        (self.wanted, self.generation) = (Some(wanted.clone()), generation);
+        self.wanted = Some(wanted.clone());
+        self.generation = generation;
         self.message.clear();
         let is_there = self.running == wanted.path;
         self.turn(if is_there { SystemState::Active } else { SystemState::Fetching }, now);
@@ -238,7 +239,8 @@ impl System {
     }
 
     fn turn(&mut self, state: SystemState, now: u64) {
-        (self.state, self.since) = (state, now);
+        self.state = state;
+        self.since = now;
     }
 }
 
@@ -253,7 +255,8 @@ mod tests {
 
     /// Returns the final state of a system with this name, the changes of power on the way, and the time that it took.
     fn fate(version: &str, reboot: bool) -> (SystemState, Vec<Power>, u64) {
-        let (mut system, mut powers) = (System::new(true), Vec::new());
+        let mut system = System::new(true);
+        let mut powers = Vec::new();
         let wanted = PlannedSystem {
             path: declare::system(version),
             asked: Timestamp::from_millis(1),

@@ -95,7 +95,8 @@ fn workers_register_under_the_names_of_their_seeds() {
     require::programs(&["containerd", "nix"]);
     let kubeadm = require::program("kubeadm");
     let programs = kubeadm.ancestors().nth(2).unwrap();
-    let (environment, hosts) = (TestEnvironment::new(), Hosts::new(OPERATOR).unwrap());
+    let environment = TestEnvironment::new();
+    let hosts = Hosts::new(OPERATOR).unwrap();
     environment.write("machine.sh", include_str!("machine.sh"));
     environment.write("commands.nix", COMMANDS);
     environment.write("lib.nix", include_str!("../../../crates/delivery/emit/tests/nix/lib.nix"));

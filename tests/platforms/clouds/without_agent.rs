@@ -72,7 +72,8 @@ fn the_script_imports_once_and_joins() {
     let pwsh = require::program("pwsh");
     let environment = TestEnvironment::new();
     environment.ok(["compile", example("windows").to_str().unwrap(), "--target", "wsl", "--out", "out"]);
-    let (windows, folder) = (environment.write("windows.ps1", WINDOWS), environment.path(""));
+    let windows = environment.write("windows.ps1", WINDOWS);
+    let folder = environment.path("");
     environment.write("token", "secret\r\n");
     let run = |distribution: &str| {
         let mut command = Command::new(&pwsh);

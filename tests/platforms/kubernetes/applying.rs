@@ -30,10 +30,12 @@ fn the_shop_runs_is_updated_and_goes_back() {
     // While web is updated, its Service selects one revision, of which all replicas are ready.
     let update = format!("{apply} -Dtitle=New");
     std::thread::scope(|scope| {
-        let (applying, mut titles) = (scope.spawn(|| lab.expect(0, &update)), Vec::new());
+        let applying = scope.spawn(|| lab.expect(0, &update));
+        let mut titles = Vec::new();
         while !applying.is_finished() {
             let read_selector = || lab.api.get("/api/v1/namespaces/shop/services/web")["spec"]["selector"].clone();
-            let (selector, pods) = (read_selector(), lab.pods("web"));
+            let selector = read_selector();
+            let pods = lab.pods("web");
             if selector != read_selector() {
                 continue;
             }
@@ -89,13 +91,15 @@ fn only_our_own_objects_are_changed_and_pruned() {
     assert_has(&lab.expect(1, "apply --yes -Dodd=True"), &["Deployment small/odd", "a/b/c"]);
     assert!(lab.api.get("/api/v1/namespaces/small").is_null());
 
-    let (api, namespace) = (lab.api.clone(), "/api/v1/namespaces/small");
+    let api = lab.api.clone();
+    let namespace = "/api/v1/namespaces/small";
     api.ok("POST", "/api/v1/namespaces", &json!({ "metadata": { "name": "small" } }));
     api.ok("POST", &format!("{namespace}/serviceaccounts"), &json!({ "metadata": { "name": "web" } }));
     let copied = json!({ "metadata": { "name": "copied", "labels": { "icefield.dev/declaration": "small" } } });
     api.ok("POST", &format!("{namespace}/configmaps"), &copied);
     assert_has(&lab.expect(1, "apply --yes"), &["ServiceAccount small/web exists", "--take-over"]);
-    let (deployments, labels) = ("/apis/apps/v1/namespaces/small/deployments", json!({ "app": "web" }));
+    let deployments = "/apis/apps/v1/namespaces/small/deployments";
+    let labels = json!({ "app": "web" });
     let pod = json!({ "metadata": { "labels": labels }, "spec": { "containers": [{ "name": "a", "image": "a" }] } });
     let spec = json!({ "replicas": 0, "selector": { "matchLabels": labels }, "template": pod });
     api.ok("POST", deployments, &json!({ "metadata": { "name": "web" }, "spec": spec }));

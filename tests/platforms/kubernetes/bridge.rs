@@ -37,8 +37,8 @@ impl Drop for Instance {
 
 impl Instance {
     fn start(lab: &KubernetesLab, address: &str) -> Self {
-        let (mut command, (_, kubeconfig)) =
-            (lab.environment.command(), lab.plane.login("icefield-system", "icefield-bridge"));
+        let mut command = lab.environment.command();
+        let (_, kubeconfig) = lab.plane.login("icefield-system", "icefield-bridge");
         let instance = Self(
             command.args(["bridge", "run", "--listen", address]).env("KUBECONFIG", kubeconfig).spawn().unwrap(),
             address.into(),
@@ -196,10 +196,8 @@ fn no_pod_waits_for_a_bridge_that_is_away() {
     // The engine does not know that this pod keeps those of other namespaces away, and chooses a node that the scheduler refuses.
     let term =
         json!({ "topologyKey": "tier", "namespaceSelector": {}, "labelSelector": { "matchLabels": { "team": "a" } } });
-    let (containers, far) = (
-        json!([{ "name": "c", "image": "app:1" }]),
-        json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }),
-    );
+    let containers = json!([{ "name": "c", "image": "app:1" }]);
+    let far = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
     let old = json!({ "nodeName": "n1", "containers": containers, "affinity": { "podAntiAffinity": far } });
     lab.api.ok("POST", "/api/v1/namespaces/default/pods", &json!({ "metadata": { "name": "old" }, "spec": old }));
     let wish = json!([{ "weight": 100, "preference": { "matchExpressions": [{ "key": "tier", "operator": "In", "values": ["front"] }] } }]);

@@ -19,8 +19,8 @@ pub(super) fn check_table(name: &str, own: &Observations, kubernetes: &Observati
     // Another test may be writing its own table.
     let lock = fs::File::open(&path).unwrap();
     lock.lock().unwrap();
-    let (document, mark) =
-        (fs::read_to_string(&path).unwrap(), format!("<!-- written by tests/platforms/kubernetes/{name}.rs -->\n"));
+    let document = fs::read_to_string(&path).unwrap();
+    let mark = format!("<!-- written by tests/platforms/kubernetes/{name}.rs -->\n");
     let (before, rest) = document.split_once(&mark).unwrap();
     let listed: String = rest.split_inclusive('\n').take_while(|line| line.starts_with('|')).collect();
     if std::env::var_os("UPDATE_SCHEMAS").is_some() {

@@ -25,7 +25,8 @@ impl KubernetesLab {
     /// Starts a cluster with a simulated node for each (name, zone, tier).
     fn start(nodes: &[(&str, &str, &str)]) -> Self {
         require::programs(&["etcd", "kube-apiserver", "kubectl"]);
-        let (mut environment, mut plane) = (TestEnvironment::new(), ControlPlane::start());
+        let mut environment = TestEnvironment::new();
+        let mut plane = ControlPlane::start();
         plane.start_controllers();
         plane.start_scheduler("");
         environment.set("KUBECONFIG", plane.kubeconfig().to_str().unwrap());

@@ -47,7 +47,9 @@ impl Cluster {
     /// Like [`join`](Self::join), with an agent that runs as this user of the guest.
     pub(crate) fn join_as(&self, guest: &Guest, node: &str, user: &str) {
         let token = self.environment.ok(["join-token", "create", "--node", node]);
-        let (address, url, token) = (guest.address(), &self.url, token.trim());
+        let address = guest.address();
+        let url = &self.url;
+        let token = token.trim();
         guest.shell(&format!(
             "mkdir -p /etc/systemd/system/icefield-agent.service.d
              printf '[Service]\\nUser={user}\\n' > /etc/systemd/system/icefield-agent.service.d/user.conf

@@ -36,7 +36,8 @@ impl Guest {
         let number = hosts.add_guest().unwrap();
         let disk = image.disk.with_file_name(format!("{name}.disk"));
         run(Command::new("cp").arg("--sparse=always").arg(&image.disk).arg(&disk));
-        let (kernel, console) = (image.kernel.clone(), disk.with_extension("console"));
+        let kernel = image.kernel.clone();
+        let console = disk.with_extension("console");
         let mut guest = Self { name: name.to_owned(), number, kernel, disk, console, emulator: None };
         guest.power_on(hosts);
         guest
@@ -48,7 +49,9 @@ impl Guest {
 
     /// Switches the machine on, and waits until it accepts commands.
     pub(crate) fn power_on(&mut self, hosts: &Hosts) {
-        let (name, address, port) = (&self.name, self.address(), self.number);
+        let name = &self.name;
+        let address = self.address();
+        let port = self.number;
         let mut command = hosts.command(0);
         // It ends with the thread of its test, even if that is killed.
         command.args(["setpriv", "--pdeathsig", "KILL"]);

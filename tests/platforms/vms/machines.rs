@@ -41,10 +41,13 @@ impl Computer {
         let hosts = Hosts::new(1).unwrap();
         Hosts::enter(&hosts.namespace(1)).unwrap();
         let mut environment = TestEnvironment::new();
-        let (key, known) = (environment.path("key"), environment.path("home/machines/seeds/known_hosts"));
+        let key = environment.path("key");
+        let known = environment.path("home/machines/seeds/known_hosts");
         run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key));
         // The host keys must be those of the seeds. One connection for each machine saves the emulator many handshakes.
-        let (key, known, control) = (key.display(), known.display(), environment.path("ssh-%h"));
+        let key = key.display();
+        let known = known.display();
+        let control = environment.path("ssh-%h");
         let options = format!(
             "IdentityFile {key}\nUserKnownHostsFile {known}\nStrictHostKeyChecking yes\nBatchMode yes\nUser root\n\
              ControlMaster auto\nControlPersist 20\nControlPath {}\n",
@@ -228,7 +231,8 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     };
     computer.version("first", "");
     let install = |number, more: &[&str]| {
-        let (on, address) = (format!("ssh://root@{}", address(number)), address(number));
+        let on = format!("ssh://root@{}", address(number));
+        let address = address(number);
         succeed(&[&["install", "--on", &on, "--address", &address, "--program", "first"], more].concat())
     };
     assert!(install(1, &["--new-cluster", "--dry-run"]).contains("ProtectSystem=strict"));

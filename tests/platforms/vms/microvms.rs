@@ -114,7 +114,8 @@ fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
         crate::common::secure::wait_for("its output", || log().lines().count() >= 4);
         log().lines().map(str::to_owned).collect::<Vec<_>>()
     };
-    let (first, second) = (lines("twin/0"), lines("twin/1"));
+    let first = lines("twin/0");
+    let second = lines("twin/1");
     assert_ne!(first[0], second[0], "their random numbers");
     assert_eq!([&first[1], &second[1], &first[3]], ["twin-0", "twin-1", "33"]);
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();

@@ -139,7 +139,8 @@ site("elsewhere", "four.test", "http")"#
     });
 
     // The next leader renews them with the same account.
-    let (leader, running) = (cluster.status()["leader"].clone(), cluster.running());
+    let leader = cluster.status()["leader"].clone();
+    let running = cluster.running();
     kill(&running["servers"].as_array().unwrap().iter().find(|server| server["name"] == leader).unwrap()["pid"]);
     wait_for("the renewal", || {
         environment

@@ -49,7 +49,8 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change() {
     let apply = |variable: &str| environment.ok(["apply", file.to_str().unwrap(), "--yes", "-D", variable]);
     let says = |name: &str| gateway.curl("http://a.test/", &[]).body.contains(&format!(r#""name": "{name}""#));
     wait_for("the services", || says("web") && gateway.curl("http://a.test/socket", &["-I"]).status != 503);
-    let (mut websocket, stop) = (gateway.websocket(), AtomicBool::new(false));
+    let mut websocket = gateway.websocket();
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let visitors = [0; 3].map(|_| scope.spawn(|| visit(&gateway, &stop)));
         let stopper = StopOnDrop(&stop);

@@ -154,7 +154,8 @@ fn streams(envoy: &Entrance) {
     let events = talk(&mut envoy.connect("http"), "GET /events HTTP/1.1\r\nHost: a.test\r\n\r\n", "first\n\n");
     assert!(events.ends_with("data: first\n\n"), "{events}");
     assert!(talk(&mut envoy.connect("tcp-7001"), "GET /plain HTTP/1.0\r\n\r\n", "0}").contains("/plain"));
-    let (socket, mut packet) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 3]);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut packet = [0; 3];
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     socket.send_to(b"one", envoy.at("udp-7001")).and_then(|_| socket.recv(&mut packet)).unwrap();
     assert_eq!(&packet, b"ONE");

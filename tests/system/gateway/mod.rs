@@ -150,7 +150,8 @@ impl Answer {
 fn talk(stream: &mut TcpStream, text: &str, end: &str) -> String {
     // The other side may refuse it before it is complete.
     let _ = stream.write_all(text.as_bytes());
-    let (mut received, mut byte) = (Vec::new(), [0]);
+    let mut received = Vec::new();
+    let mut byte = [0];
     while !received.ends_with(end.as_bytes()) && stream.read(&mut byte).is_ok_and(|length| length == 1) {
         received.push(byte[0]);
     }

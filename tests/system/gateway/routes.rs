@@ -106,7 +106,8 @@ fn limits(environment: &TestEnvironment, gateway: &Entrance) {
     assert_eq!(status("http://a.test/api/", &["-d", &large]), 413);
     assert_eq!(status("http://a.test/api/", &["-d", &large, "-H", "Transfer-Encoding: chunked"]), 413);
     // Many clients read only after they have sent everything, which is more than the sockets hold.
-    let (mut blind, body) = (gateway.connect("http"), "x".repeat(8 << 20));
+    let mut blind = gateway.connect("http");
+    let body = "x".repeat(8 << 20);
     let upload = format!("POST /api/ HTTP/1.1\r\nHost: a.test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     blind.write_all(upload.as_bytes()).unwrap();
     assert!(talk(&mut blind, "", "\r\n").starts_with("HTTP/1.1 413"));
@@ -152,7 +153,8 @@ fn streams(gateway: &Entrance) {
     assert!(events.ends_with("data: first\n\n"), "{events}");
     let plain = talk(&mut gateway.connect("tcp-7001"), "GET /plain HTTP/1.0\r\n\r\n", "0}");
     assert!(plain.contains(r#""name": "api", "path": "/plain", "headers": {}"#), "{plain}");
-    let (socket, mut packet) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 16]);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut packet = [0; 16];
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     for (sent, expected) in [(b"one", b"ONE"), (b"two", b"TWO")] {
         socket.send_to(sent, gateway.at("udp-7001")).unwrap();

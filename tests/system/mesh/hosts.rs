@@ -16,7 +16,9 @@ use crate::common::{get, kill, service};
 const STRANGER: u16 = 3;
 
 fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&str]) {
-    let (name, address, own) = (format!("n{node}"), Hosts::address(node).to_string(), cluster.environment.command());
+    let name = format!("n{node}");
+    let address = Hosts::address(node).to_string();
+    let own = cluster.environment.command();
     // Unlike `ip netns exec`, this keeps the control groups in sight.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", hosts.namespace(node).display())).arg(own.get_program());
@@ -128,7 +130,9 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
     let seen: Value = cluster.environment.json(["status", "--json"]);
     let at =
         |name, node, port| format!("{}:{}", Hosts::address(node), service(&seen, name)["replicas"][0]["ports"][port]);
-    let (web, other, neighbour) = (at("web", 1, "orders"), at("other", 1, "orders"), at("neighbour", 2, "orders"));
+    let web = at("web", 1, "orders");
+    let other = at("other", 1, "orders");
+    let neighbour = at("neighbour", 2, "orders");
 
     let packets = capture(&cluster, &hosts, || check_rules(&web, &other));
     assert!(packets.contains("api.service.icefield"), "the calls have passed this cable");

@@ -138,7 +138,8 @@ fn no_new_connection_fails_while_proxies_without_a_firewall_are_replaced() {
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
     let [web, other] = ["web", "other"].map(|name| Entrance::of(&cluster, name).at("orders"));
     check_rules(&web, &other);
-    let (proxies, stop) = (Entrance::all(&cluster, "mesh"), AtomicBool::new(false));
+    let proxies = Entrance::all(&cluster, "mesh");
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -189,7 +190,8 @@ for name in ["loud", "quiet"]:
 fn a_mesh_of_one_namespace_leaves_the_other_services_alone() {
     require::program("python3");
     let environment = TestEnvironment::new();
-    let (backend, caller) = (environment.path("backend.py"), environment.path("caller.py"));
+    let backend = environment.path("backend.py");
+    let caller = environment.path("caller.py");
     let bank = format!(
         r#"mesh(namespaces = ["bank"])
 namespace("bank")

@@ -37,7 +37,8 @@ Server((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Metrics).
 fn hostile_metrics_are_named_and_harm_nobody() {
     require::program("python3");
     let environment = TestEnvironment::new();
-    let (program, web) = (environment.write("hostile.py", HOSTILE), busy_service(&environment, ""));
+    let program = environment.write("hostile.py", HOSTILE);
+    let web = busy_service(&environment, "");
     let declaration = format!(
         r#"cluster("c")
 node("n1", cpu = 4, memory = "4GiB")

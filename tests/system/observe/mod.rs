@@ -45,7 +45,8 @@ socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTT
 
 /// Returns the declaration of the service `web`, which runs [`BUSY`], with an objective. `more` are further arguments of it.
 pub(crate) fn busy_service(environment: &TestEnvironment, more: &str) -> String {
-    let (program, errors) = (environment.write("busy.py", BUSY), environment.write("errors", "0"));
+    let program = environment.write("busy.py", BUSY);
+    let errors = environment.write("errors", "0");
     format!(
         r#"
 service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu = "100m", memory = "64MiB",

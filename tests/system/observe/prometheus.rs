@@ -44,7 +44,8 @@ fn start(address: &str) -> (SecureCluster, Helper) {
     let mut cluster = SecureCluster::start();
     let token = cluster.token(&["join-token", "create", "--as-server"]);
     cluster.server("s2", &["--join", &cluster.url("s1"), "--token", &token]);
-    let (token, direct) = (cluster.token(&["join-token", "create", "--node", "n1"]), cluster.address("direct"));
+    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let direct = cluster.address("direct");
     cluster.agent("n1", &["s1"], &["--join", &token, "--metrics", &direct]);
     cluster.until_heard(&["n1"]);
     cluster.until("two servers", &["member", "list", "--json"], |answer| answer["servers"][1]["voter"] == true);

@@ -17,8 +17,10 @@ use crate::common::{DevCluster, TestEnvironment};
 
 /// Starts a mail server that accepts everything. Returns its address, and all that it is told.
 fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
-    let (listener, told) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(String::new())));
-    let (address, own) = (listener.local_addr().unwrap(), Arc::clone(&told));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let told = Arc::new(Mutex::new(String::new()));
+    let address = listener.local_addr().unwrap();
+    let own = Arc::clone(&told);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let answer = |text: &str| drop(write!(&stream, "{text}\r\n"));
@@ -47,9 +49,10 @@ fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
 fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
     require::program("python3");
     let mut cluster = SecureCluster::start();
-    let (hook, (mail_address, mail)) = (LogServer::start(), mail_server());
-    let (program, piped) =
-        (cluster.environment.write("alerts/keep", "#!/bin/sh\ncat >> \"$1\"\n"), cluster.environment.path("piped"));
+    let hook = LogServer::start();
+    let (mail_address, mail) = mail_server();
+    let program = cluster.environment.write("alerts/keep", "#!/bin/sh\ncat >> \"$1\"\n");
+    let piped = cluster.environment.path("piped");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     cluster.terminate("s1");
     cluster.server("s1", &["--alert-programs", program.parent().unwrap().to_str().unwrap()]);
@@ -117,7 +120,9 @@ telemetry(every = "1s", alerts = [
 
 #[test]
 fn a_crash_loop_alerts_without_an_objective_and_a_dead_mans_switch_is_called() {
-    let (environment, hook, switch) = (TestEnvironment::new(), LogServer::start(), LogServer::start());
+    let environment = TestEnvironment::new();
+    let hook = LogServer::start();
+    let switch = LogServer::start();
     let broken = environment.path("broken");
     let declaration = format!(
         r#"cluster("c")
@@ -143,7 +148,8 @@ service("web", run = exec(["sh", "-c", "while ! test -e {}; do sleep 0.1; done; 
 #[test]
 fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     require::program("python3");
-    let (environment, collector) = (TestEnvironment::new(), LogServer::start());
+    let environment = TestEnvironment::new();
+    let collector = LogServer::start();
     let fleet = format!(
         "cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\ntelemetry(every = \"2s\", export = otlp(\"http://{}\"))",
         collector.address
@@ -171,9 +177,11 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     }
 
     // A server that does not lead passes the trace on.
-    let (leader, running) = (cluster.status()["leader"].clone(), cluster.running());
+    let leader = cluster.status()["leader"].clone();
+    let running = cluster.running();
     let follower = running["servers"].as_array().unwrap().iter().find(|server| server["name"] != leader).unwrap();
-    let (trace, caller) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let caller = "00f067aa0ba902b7";
     let mut apply = environment.command();
     apply.args(["apply", "--yes", "-D", "release=2", "--server", follower["api"].as_str().unwrap()]);
     let applied = apply.env("TRACEPARENT", format!("00-{trace}-{caller}-01")).output().unwrap();

@@ -62,7 +62,8 @@ impl<'a> Following<'a> {
     /// Calls the webhook, expects that the round ends with `outcome`, and returns its details.
     #[track_caller]
     fn round(&self, outcome: &str) -> String {
-        let (before, start) = (self.report(), Instant::now());
+        let before = self.report();
+        let start = Instant::now();
         assert_eq!(request(&self.hook, "POST", "{}").0, 202);
         while self.report() == before {
             assert!(start.elapsed() < PATIENCE, "no round has ended");
@@ -174,7 +175,8 @@ service("web", run = exec(["sleep", "1000"]), update = rolling(healthy_for = "0s
 #[test]
 fn every_new_commit_of_the_fleet_must_be_signed() {
     let environment = TestEnvironment::new();
-    let (mut anna, eve) = (Pusher::new(&environment, "anna"), Pusher::new(&environment, "eve"));
+    let mut anna = Pusher::new(&environment, "anna");
+    let eve = Pusher::new(&environment, "eve");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);
     let forge = Forge::start(&anna);
     let commit = |version: &str, key: Option<&Pusher>| {

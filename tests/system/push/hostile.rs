@@ -42,7 +42,8 @@ fn hostile_repositories_are_refused() {
     let blob = |text: &str| eve.feed(&["hash-object", "-w", "--stdin"], text.as_bytes());
     let commit = |tree: &str| eve.ok(&["commit-tree", "-m", "x", tree]);
     let refused = |tree: &str, reason| drop(eve.refused("shop", &format!("{}:refs/heads/main", commit(tree)), reason));
-    let (file, digits) = (blob("x"), ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"]);
+    let file = blob("x");
+    let digits = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
     let inner = tree(&eve, &[("100644", "config", &file)]);
 
     let bomb = (1..10).fold(tree(&eve, &digits.map(|name| ("100644", name, &*file))), |below, _| {

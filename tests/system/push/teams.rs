@@ -183,7 +183,8 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
     });
     assert_eq!(anna.ok(&["-C", "../copy", "rev-parse", "HEAD"]), last);
 
-    let (authority, port) = (cluster.environment.path("authority.pem"), ports["s3"][1]);
+    let authority = cluster.environment.path("authority.pem");
+    let port = ports["s3"][1];
     fs::write(&authority, cluster.environment.ok(["git", "authority", "--server", &cluster.url("s2")])).unwrap();
     let settings = [
         format!("http.sslCAInfo={}", authority.display()),

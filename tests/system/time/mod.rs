@@ -44,7 +44,8 @@ telemetry(every = "1s")
 
 /// Lets a node join whose agent asks the chrony at `address`.
 fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) {
-    let (token, segment) = (cluster.token(&["join-token", "create", "--node", node]), cluster.environment.path(node));
+    let token = cluster.token(&["join-token", "create", "--node", node]);
+    let segment = cluster.environment.path(node);
     let segment = segment.join("shm0").display().to_string();
     cluster.agent(node, &["s1"], &["--join", &token, "--chrony", &address.to_string(), "--clockbound", &segment]);
     cluster.until_heard(&[node]);
@@ -54,7 +55,8 @@ fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) 
 fn a_service_runs_only_where_the_time_is_good() {
     require::program("chronyd");
     let mut cluster = SecureCluster::start();
-    let ((first, faults), (second, _)) = (rough_server(), rough_server());
+    let (first, faults) = rough_server();
+    let (second, _) = rough_server();
     let late = TimeServer::start(ServerFaults { ahead: 3.0, ..faults });
     let [one, two] = [(); 2].map(|()| Chrony::free_address());
     let chrony = Chrony::start(one, &first.line(), &[]);

@@ -35,7 +35,8 @@ fn beside<'a>(command: &'a mut Command, chrony: &Chrony) -> &'a mut Command {
 #[test]
 fn the_agent_reads_an_old_receiver_and_tells_its_troubles() {
     require::program("chronyd");
-    let (mut environment, receiver) = (TestEnvironment::new(), OldReceiver::start());
+    let mut environment = TestEnvironment::new();
+    let receiver = OldReceiver::start();
     let base = format!("base(\"antenna\", unmanaged = True, time = gps({:?}, gpsd = False))", receiver.device);
     environment.write(
         "icefield.star",

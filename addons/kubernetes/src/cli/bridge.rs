@@ -127,8 +127,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BridgeArgs) -> Result<u8, C
             }
             BridgeCommand::Clock { node, chrony } => {
                 daemon::log_to_stderr();
-                let (mut meter, mut ticks) =
-                    (ClockMeter::new(chrony.chrony), tokio::time::interval(ClockMeter::INTERVAL));
+                let mut meter = ClockMeter::new(chrony.chrony);
+                let mut ticks = tokio::time::interval(ClockMeter::INTERVAL);
                 let next_grade = async || {
                     ticks.tick().await;
                     meter.measure().await.grade()
@@ -153,7 +153,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BridgeArgs) -> Result<u8, C
 
 /// Returns the name of an Icefield cluster, and what it expects within `ahead`.
 async fn advice(client: &Client, ahead: Millis) -> Result<(Option<Name>, Advice), CommandError> {
-    let (status, mut advice) = (client.status(None, connect::NO_WAIT).await?, Advice::default());
+    let status = client.status(None, connect::NO_WAIT).await?;
+    let mut advice = Advice::default();
     for node in &status.nodes {
         let level = node.risk.as_ref().map(|risk| if risk.level == RiskLevel::High { "high" } else { "raised" });
         advice.risks.insert(node.name.to_string(), level);

@@ -113,7 +113,8 @@ async fn request(api: &Kubernetes, task: &DeployTask<'_>, loaded: &LoadedSpec) -
     let DeployTask { on, kubernetes: arguments, take_over, .. } = *task;
     let version =
         api.version().await?.parse().map_err(|error| CommandError::caused_by("the cluster is too old", &error))?;
-    let (mut options, kinds) = (options(arguments, loaded, version, on.namespace.as_ref()), api.kinds().await?);
+    let mut options = options(arguments, loaded, version, on.namespace.as_ref());
+    let kinds = api.kinds().await?;
     // Forgetting the option once would otherwise prune the policies, and switch the encryption off.
     if loaded.spec.mesh.is_some() && arguments.istio.is_none() && kinds.contains("PeerAuthentication") {
         return Err(
@@ -173,8 +174,8 @@ fn changes(plan: &Plan) -> String {
         ]);
     }
     let number = |is_so: fn(&Action) -> bool| plan.changes.values().filter(|action| is_so(action)).count();
-    let (made, changed) =
-        (number(|action| *action == Action::Create), number(|action| matches!(action, Action::Update(_))));
+    let made = number(|action| *action == Action::Create);
+    let changed = number(|action| matches!(action, Action::Update(_)));
     format!(
         "{}{made} to make, {changed} to change, {} to delete.\n",
         table.render(),

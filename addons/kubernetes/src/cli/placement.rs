@@ -73,11 +73,13 @@ pub(crate) async fn rebalance(
     let snapshot = Snapshot::read(&api).await?;
     let is_in_scope = |pod: &PodFacts| on.namespace.as_ref().is_none_or(|own| *own == pod.id.namespace.as_str());
     let start = Instant::now();
-    let (stop, spent) = (|| start.elapsed() >= time, || start.elapsed().div_duration_f64(time));
+    let stop = || start.elapsed() >= time;
+    let spent = || start.elapsed().div_duration_f64(time);
     let moves = Some(most.map_or((snapshot.pods.len() / 10).max(10), |most| most as usize));
     let (found, moves) = snapshot
         .improve(&is_in_scope, &Effort { seed: 1, threads: 1, steps: None, moves, stop: &stop, spent: Some(&spent) });
-    let (before, after) = (found.before.points(), found.after.points());
+    let before = found.before.points();
+    let after = found.after.points();
     let Intent::Apply { yes, follow } = intent else {
         let moves: Vec<_> = moves.iter().map(|own| json!({ "pod": own.pod.id, "to": own.to })).collect();
         return output::json(&json!({ "schema": 1, "before": before, "after": after, "moves": moves })).map(|()| 0);

@@ -33,9 +33,11 @@ pub(super) struct WorkloadRow {
 
 /// Describes workloads. `all` has their dependencies.
 pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -> Vec<WorkloadRow> {
-    let (mut rows, mut examined) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut examined = 0;
     for rollout in shown {
-        let (record, counts) = (&rollout.record, rollout.counts());
+        let record = &rollout.record;
+        let counts = rollout.counts();
         let (mut note, has_slow_pods) = note(rollout, &counts, all);
         if has_slow_pods && examined < EXAMINED {
             examined += 1;
@@ -64,7 +66,8 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
 
 /// Says what a rollout waits for, and returns true with it if that is pods.
 fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, bool) {
-    let (record, target) = (&rollout.record, revision_of(&rollout.record.target));
+    let record = &rollout.record;
+    let target = revision_of(&rollout.record.target);
     let note = match record.phase {
         _ if record.earlier.is_some() => "waits for the last rollout, which has switched already, to end".into(),
         Phase::Waiting if rollout.trial_counts().is_some() => "waits for the pods of the last trial to end".into(),

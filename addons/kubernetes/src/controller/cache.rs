@@ -84,7 +84,8 @@ impl Cache {
         let nodes = watcher::watcher(kube::Api::<Node>::all(api.client.clone()), config.clone()).default_backoff();
         let config = config.fields("status.phase!=Succeeded,status.phase!=Failed");
         let pods = watcher::watcher(kube::Api::<Pod>::all(api.client.clone()), config).default_backoff();
-        let (mut nodes, mut pods) = (pin!(nodes), pin!(pods));
+        let mut nodes = pin!(nodes);
+        let mut pods = pin!(pods);
         loop {
             tokio::select! {
                 Some(event) = nodes.next() => match event {
@@ -129,7 +130,8 @@ impl Cache {
     /// Returns the nodes and pods, if a pod has no node yet.
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
         let contents = self.lock();
-        let (nodes, pods) = (contents.nodes.known.as_ref()?, contents.pods.known.as_ref()?);
+        let nodes = contents.nodes.known.as_ref()?;
+        let pods = contents.pods.known.as_ref()?;
         let has_work = pods.values().any(|pod| pod.node.is_none());
         has_work.then(|| Snapshot { nodes: nodes.values().cloned().collect(), pods: pods.values().cloned().collect() })
     }
@@ -139,7 +141,9 @@ impl Cache {
         if let Some(pod) = self.lock().pods.known.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
         {
             let pod = Arc::make_mut(pod);
-            (pod.is_gated, pod.chosen, pod.move_to) = (false, chosen, None);
+            pod.is_gated = false;
+            pod.chosen = chosen;
+            pod.move_to = None;
         }
     }
 }

@@ -67,7 +67,8 @@ impl Election {
 
     /// Takes note of the Lease. Returns true if this instance may write its name into it.
     fn observe(&self, lease: &Object) -> bool {
-        let (holder, version) = (lease.text("/spec/holderIdentity"), lease.text("/metadata/resourceVersion"));
+        let holder = lease.text("/spec/holderIdentity");
+        let version = lease.text("/metadata/resourceVersion");
         let mut view = self.view();
         if view.version.0 != version {
             view.alive = (!view.version.0.is_empty() && !holder.is_empty()).then(Instant::now);
@@ -84,7 +85,8 @@ impl Bridge {
             tokio::time::sleep(RENEWAL / 50).await;
         }
         loop {
-            let (start, led) = (Instant::now(), self.election.leads());
+            let start = Instant::now();
+            let led = self.election.leads();
             match tokio::time::timeout(TERM, self.hold_lease(Some(&self.election.identity))).await {
                 Ok(Ok(true)) => self.election.view().renewed = Some(start),
                 Ok(Err(error)) if !error.is(409) => drop(self.report(&error, 0)),

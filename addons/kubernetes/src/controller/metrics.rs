@@ -19,7 +19,8 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new() -> Self {
         let mut registry = Registry::with_prefix("icefield_bridge");
-        let (leads, rounds) = (Gauge::default(), Histogram::new(exponential_buckets(0.001, 4.0, 8)));
+        let leads = Gauge::default();
+        let rounds = Histogram::new(exponential_buckets(0.001, 4.0, 8));
         registry.register("leader", "1 while this instance leads", leads.clone());
         registry.register("decision_seconds", "The time for placing a batch of pods", rounds.clone());
         let mut counter = |name, help| {

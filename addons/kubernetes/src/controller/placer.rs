@@ -37,7 +37,8 @@ struct Timers {
 impl Bridge {
     /// Places pods for ever, while this instance leads.
     pub(super) async fn place(&self) {
-        let (mut timers, mut failures) = (Timers::default(), 0);
+        let mut timers = Timers::default();
+        let mut failures = 0;
         loop {
             let _ = tokio::time::timeout(Duration::from_secs(1), self.cache.gated.notified()).await;
             tokio::time::sleep(BATCH * (1 << failures.min(6))).await;
@@ -68,8 +69,8 @@ impl Bridge {
         });
         for decision in &mut decisions {
             if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.hands_off.contains_key(uid)) {
-                (decision.node, decision.reason) =
-                    (None, "left to Kubernetes, which has refused an earlier choice".into());
+                decision.node = None;
+                decision.reason = "left to Kubernetes, which has refused an earlier choice".into();
             }
         }
         // A pod that an admission rule keeps from being updated must not hold up the others.
@@ -89,7 +90,8 @@ impl Bridge {
         if !self.election.leads() {
             return Ok(());
         }
-        let (target, reason) = ((&pod.id, pod.uid.as_str()), reason.chars().take(500).collect::<String>());
+        let target = (&pod.id, pod.uid.as_str());
+        let reason = reason.chars().take(500).collect::<String>();
         let node = match node {
             None => hand_over(&self.api, target, &reason).await.map(|()| None)?,
             Some(node) => {

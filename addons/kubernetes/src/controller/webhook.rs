@@ -30,7 +30,8 @@ pub(super) async fn tls(api: &Kubernetes) -> Result<Arc<ServerConfig>, ApiError>
     let config = secret.and_then(|secret| {
         let [chain, key] =
             ["tls.crt", "tls.key"].map(|key| BASE64.decode(secret.0["data"][key].as_str()?.as_bytes()).ok());
-        let (chain, key) = (CertificateDer::from_pem_slice(&chain?).ok()?, PrivateKeyDer::from_pem_slice(&key?).ok()?);
+        let chain = CertificateDer::from_pem_slice(&chain?).ok()?;
+        let key = PrivateKeyDer::from_pem_slice(&key?).ok()?;
         ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).ok()
     });
     let message = "the bridge has no certificate; run `icefield bridge install` first".into();
@@ -86,7 +87,8 @@ async fn review(State(bridge): State<Arc<Bridge>>, Json(review): Json<Object>) -
 
 /// Returns the JSON patch that gates a pod, unless its node or its scheduler is chosen already.
 fn gate(pod: &Value) -> Option<Value> {
-    let (meta, spec) = (&pod["metadata"], &pod["spec"]);
+    let meta = &pod["metadata"];
+    let spec = &pod["spec"];
     let is_daemon = meta["ownerReferences"].as_array().into_iter().flatten().any(|owner| owner["kind"] == "DaemonSet");
     let is_open =
         spec["nodeName"].is_null() && spec["schedulerName"] == "default-scheduler" && spec["schedulingGates"].is_null();

@@ -99,7 +99,8 @@ pub struct Request {
 pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -> Result<Plan, DeployError> {
     let secrets = secrets::prepare(api, &compile(spec, &request.options)?.secrets, &spec.cluster, &mut request).await?;
     let Manifests { objects, rollouts: policies, mut differences, .. } = compile(spec, &request.options)?;
-    let (kinds, now) = (api.kinds().await?, api.now().await?);
+    let kinds = api.kinds().await?;
+    let now = api.now().await?;
     let mut objects: Vec<Object> = objects.into_values().flatten().chain(secrets).collect();
     for object in objects.extract_if(.., |object| !kinds.contains(object.text("/kind"))) {
         // Without a route there is no way in, but without a policy there would be no protection.
@@ -132,7 +133,8 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
     };
 
     let comparisons = objects.into_iter().map(|object| {
-        let (policies, request) = (&plan.policies, &request);
+        let policies = &plan.policies;
+        let request = &request;
         async move { compare(api, &object, policies, request, now).await.map(|compared| (object, compared)) }
     });
     let compared: Vec<_> = stream::iter(comparisons).buffered(PARALLEL).try_collect().await?;
@@ -141,7 +143,8 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
     {
         return Err(DeployError::Unmeshed(object.id()));
     }
-    let (depths, mut needed) = (depths(&plan.policies), BTreeSet::new());
+    let depths = depths(&plan.policies);
+    let mut needed = BTreeSet::new();
     for (object, Comparison { action, record, .. }) in compared {
         needed.extend(record.iter().flat_map(Record::workloads).flat_map(prune::referred_to));
         let (id, Some(action)) = (object.id(), action) else { continue };
@@ -192,7 +195,8 @@ async fn compare(
         }
         _ => {}
     }
-    let (policy, before) = (policies.get(&id), live.as_ref().and_then(Record::of));
+    let policy = policies.get(&id);
+    let before = live.as_ref().and_then(Record::of);
     if policy.is_some_and(|policy| policy.update.kind != Strategy::Rolling) {
         let next = ObjectId { name: format!("{}-{}", id.name, keys::NEXT), ..id.clone() };
         if api.get(&next).await?.is_some_and(|next| next.label(keys::TRACK) != Some(keys::NEXT)) {
@@ -290,7 +294,8 @@ impl Plan {
 
     async fn write(&self, api: &Kubernetes, object: &Object, now: i64) -> Result<(), ApiError> {
         const ATTEMPTS: usize = 20;
-        let (id, mut attempt) = (object.id(), 0);
+        let id = object.id();
+        let mut attempt = 0;
         let policy = self.policies.get(&id);
         loop {
             let live = if policy.is_some() || id.kind == "Service" { api.get(&id).await? } else { None };

@@ -15,7 +15,8 @@ pub(super) async fn prepare(
     cluster: &Name,
     request: &mut Request,
 ) -> Result<Vec<Object>, DeployError> {
-    let (mut objects, mut missing) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut missing = Vec::new();
     for (key @ (namespace, name), kind) in needed {
         let id = ObjectId::new("Secret", namespace, name.as_str());
         let live = api.get(&id).await.map_err(|error| DeployError::Object(id, error))?;

@@ -40,11 +40,14 @@ impl Project<'_> {
         let is_host =
             ["HOST", "ADDR", "SERVER", "ENDPOINT", "SEEDS"].iter().any(|word| variable.to_uppercase().contains(word));
         let is_part = |own: char| own.is_ascii_alphanumeric() || "-._".contains(own);
-        let (mut pieces, mut start) = (Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut start = 0;
         while let Some(first) = text[start..].chars().next() {
             let end =
                 text[start..].find(|own| is_part(own) != is_part(first)).map_or(text.len(), |length| start + length);
-            let (before, word, after) = (&text[..start], &text[start..end], &text[end..]);
+            let before = &text[..start];
+            let word = &text[start..end];
+            let after = &text[end..];
             let has_port =
                 after.strip_prefix(':').is_some_and(|rest| rest.starts_with(|own: char| own.is_ascii_digit()));
             let is_in_url =
@@ -122,7 +125,8 @@ impl WorkloadReader<'_, '_> {
 
     /// Converts a value or an argument, in which `$(NAME)` refers to an earlier variable.
     pub(super) fn value(&mut self, text: &str, variable: &str, known: &KnownVariables, is_argument: bool) -> String {
-        let (mut result, mut rest) = (String::new(), text);
+        let mut result = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('$').filter(|_| result.len() < LONGEST_VALUE) {
             result += &self.with_hosts(before, variable);
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
@@ -147,10 +151,13 @@ impl WorkloadReader<'_, '_> {
 
     /// Adds the argument `env`. A ConfigMap that is used as a whole becomes a constant, which services share.
     pub(super) fn environment(&mut self, rest: &mut SourceList) -> KnownVariables {
-        let (mut known, mut parts, mut own) = (KnownVariables::new(), Vec::new(), Vec::new());
+        let mut known = KnownVariables::new();
+        let mut parts = Vec::new();
+        let mut own = Vec::new();
         let namespace = self.namespace();
         for source in self.container.at("envFrom").as_list() {
-            let (prefix, is_secret) = (source.at("prefix").as_text(), source.get("secretRef").is_some());
+            let prefix = source.at("prefix").as_text();
+            let is_secret = source.get("secretRef").is_some();
             let (kind, field) =
                 if is_secret { ("Secret", "secretRef.name") } else { ("ConfigMap", "configMapRef.name") };
             let name = source.at(field).as_text();

@@ -114,9 +114,12 @@ impl<'a> Project<'a> {
 
     /// Returns the call of `gateway()` with its notes, if there are routes.
     pub(super) fn gateway(&self, shared: &mut SharedParts) -> Option<(String, Vec<String>)> {
-        let (mut routes, mut notes, mut patterns) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut routes = Vec::new();
+        let mut notes = Vec::new();
+        let mut patterns = BTreeSet::new();
         for rule in self.route_rules() {
-            let (pattern, is_plain) = (&rule.pattern, !rule.pattern.contains(['(', '|', '[', '$', '^']));
+            let pattern = &rule.pattern;
+            let is_plain = !rule.pattern.contains(['(', '|', '[', '$', '^']);
             match self.target(&rule) {
                 Some(to) if is_plain && patterns.insert(pattern.clone()) => {
                     routes.push(format!("route({}, to = {to})", quote(pattern)))

@@ -50,7 +50,8 @@ impl WorkloadReader<'_, '_> {
         } else {
             ("command(", vec![enclose("[", &command, "]")])
         };
-        let (mut arguments, mut headers) = (SourceList(arguments), SourceList::default());
+        let mut arguments = SourceList(arguments);
+        let mut headers = SourceList::default();
         for header in probe.at("httpGet.httpHeaders").as_list() {
             headers.entry(header.at("name").as_text(), quote(header.at("value").as_text()));
         }

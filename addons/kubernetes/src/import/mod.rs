@@ -195,7 +195,9 @@ pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<
     let first = project.workloads.first().ok_or(ManifestError::NoWorkloads)?;
     let namespace =
         Some(first.manifest.namespace.as_str()).filter(|name| !project.has_namespaces && *name != "default");
-    let (mut shared, mut notes, mut body) = (SharedParts::default(), Vec::new(), String::new());
+    let mut shared = SharedParts::default();
+    let mut notes = Vec::new();
+    let mut body = String::new();
     let mut append = |subject: &str, own: Vec<String>, call: String| {
         body += &format!("\n{}{call}\n", own.iter().map(|note| comment(note)).collect::<String>());
         notes.extend(own.iter().map(|note| one_line(&format!("{subject}: {note}"))));
@@ -292,7 +294,8 @@ impl<'a> Project<'a> {
 
     /// Returns the call that refers to a key of a Secret, and remembers how to set it.
     fn secret(&self, shared: &mut SharedParts, namespace: Option<&str>, secret: &str, key: &str) -> String {
-        let (own, key_name) = (valid_name(secret), valid_name(key));
+        let own = valid_name(secret);
+        let key_name = valid_name(key);
         let whole = format!("{own}-{key_name}");
         let name = match key {
             "value" | ".dockerconfigjson" => own,

@@ -34,7 +34,8 @@ fn condition(rule: &Yaml) -> Option<String> {
 
 /// True if a label selector selects these labels. Of its expressions, only `In` is understood.
 fn selects(selector: &Yaml, labels: &Yaml) -> bool {
-    let (plain, rules) = (selector.at("matchLabels"), selector.at("matchExpressions").as_list());
+    let plain = selector.at("matchLabels");
+    let rules = selector.at("matchExpressions").as_list();
     let holds = |rule: &Yaml| {
         let value = labels.get(rule.at("key").as_text()).map(Yaml::as_text);
         rule.at("operator").as_text() == "In"
@@ -86,8 +87,8 @@ impl WorkloadReader<'_, '_> {
         for wish in nodes.at(PREFERRED).as_list() {
             for rule in wish.at("preference.matchExpressions").as_list() {
                 let sign = if rule.at("operator").as_text() == "NotIn" { "-" } else { "" };
-                let (key, weight) =
-                    (quote(label(rule.at("key").as_text())), number(wish.at("weight")).unwrap_or(1).min(100));
+                let key = quote(label(rule.at("key").as_text()));
+                let weight = number(wish.at("weight")).unwrap_or(1).min(100);
                 let values = rule.at("values").as_list().iter();
                 prefer.extend(
                     values.map(|value| format!("prefer({key}, {}, weight = {sign}{weight})", quote(value.as_text()))),
@@ -108,7 +109,8 @@ impl WorkloadReader<'_, '_> {
     }
 
     fn neighbours(&mut self, rest: &mut SourceList) {
-        let (own, mut spread) = (self.workload.template.at("metadata.labels"), Vec::<(&str, String)>::new());
+        let own = self.workload.template.at("metadata.labels");
+        let mut spread = Vec::<(&str, String)>::new();
         for rule in self.pod.at("topologySpreadConstraints").as_list() {
             let skew = number(rule.at("maxSkew")).filter(|_| rule.at("whenUnsatisfiable").as_text() == "DoNotSchedule");
             spread.push((
@@ -117,9 +119,11 @@ impl WorkloadReader<'_, '_> {
             ));
         }
         for (field, argument) in [("podAffinity", "keep_with"), ("podAntiAffinity", "keep_from")] {
-            let (affinity, mut others) = (self.pod.at("affinity").at(field), Vec::new());
+            let affinity = self.pod.at("affinity").at(field);
+            let mut others = Vec::new();
             for term in affinity.at(REQUIRED).as_list() {
-                let (key, selector) = (label(term.at("topologyKey").as_text()), term.at("labelSelector"));
+                let key = label(term.at("topologyKey").as_text());
+                let selector = term.at("labelSelector");
                 let all = self.project.workloads.iter().filter(|other| {
                     other.manifest.namespace == self.namespace() && !other.manifest.kind.ends_with("Job")
                 });

@@ -8,12 +8,15 @@ use super::workload::WorkloadReader;
 
 impl<'a> WorkloadReader<'_, 'a> {
     pub(super) fn storage(&mut self, run: &mut SourceList, rest: &mut SourceList) {
-        let (mut mounts, mut volumes) = (SourceList::default(), SourceList::default());
-        let (mut files, mut in_memory) = (Vec::new(), Vec::new());
+        let mut mounts = SourceList::default();
+        let mut volumes = SourceList::default();
+        let mut files = Vec::new();
+        let mut in_memory = Vec::new();
         let claims = self.workload.manifest.yaml.at("spec.volumeClaimTemplates").as_list();
         let is_read_only = self.container.at("securityContext.readOnlyRootFilesystem").as_text() == "true";
         for mount in self.container.at("volumeMounts").as_list() {
-            let (name, path) = (mount.at("name").as_text(), mount.at("mountPath").as_text().trim_end_matches('/'));
+            let name = mount.at("name").as_text();
+            let path = mount.at("mountPath").as_text().trim_end_matches('/');
             let volume = self
                 .pod
                 .at("volumes")

@@ -49,7 +49,8 @@ pub(super) fn is_empty(value: &Yaml) -> bool {
 
 impl<'r, 'a> WorkloadReader<'r, 'a> {
     pub(super) fn new(project: &'r Project<'a>, workload: &'r Imported<'a>, shared: &'r mut SharedParts) -> Self {
-        let (pod, container) = (workload.template.at("spec"), main_container(workload.template));
+        let pod = workload.template.at("spec");
+        let container = main_container(workload.template);
         Self { project, workload, shared, pod, container, notes: Vec::new(), uses: Vec::new(), needs_root: false }
     }
 
@@ -68,7 +69,9 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
     }
 
     pub(super) fn call(&mut self) -> String {
-        let (mut run, mut rest, mut call) = (SourceList::default(), SourceList::default(), SourceList::default());
+        let mut run = SourceList::default();
+        let mut rest = SourceList::default();
+        let mut call = SourceList::default();
         if self.project.has_namespaces {
             rest.set("namespace", quote(&valid_name(self.namespace())));
         }
@@ -112,7 +115,8 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             let words = self.container.at(field).as_list().iter();
             words.map(|word| quote(&self.value(word.as_text(), "", variables, true))).collect()
         };
-        let (arguments, entry_point) = (words("args"), words("command"));
+        let arguments = words("args");
+        let entry_point = words("command");
         if !arguments.is_empty() {
             run.0.push(enclose("[", &arguments, "]"));
         }
@@ -138,7 +142,8 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
 
     fn ports(&mut self, run: &mut SourceList, rest: &mut SourceList) {
         let is_on_host = self.pod.at("hostNetwork").as_text() == "true";
-        let (mut ports, mut publish) = (SourceList::default(), SourceList::default());
+        let mut ports = SourceList::default();
+        let mut publish = SourceList::default();
         let all = &self.workload.exposure.ports;
         for port in all {
             let fixed = if is_on_host { Some(port.inner) } else { self.project.fixed_number(self.workload, port) };
@@ -246,7 +251,8 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
     }
 
     fn security(&mut self, run: &mut SourceList, rest: &mut SourceList) {
-        let (own, of_pod) = (self.container.at("securityContext"), self.pod.at("securityContext"));
+        let own = self.container.at("securityContext");
+        let of_pod = self.pod.at("securityContext");
         let [user, group] = ["runAsUser", "runAsGroup"].map(|field| number(own.at(field)).or(number(of_pod.at(field))));
         if let Some(user) = user {
             run.set("user", quote(&group.map_or_else(|| user.to_string(), |group| format!("{user}:{group}"))));

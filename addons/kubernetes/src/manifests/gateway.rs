@@ -180,7 +180,8 @@ impl Compiler<'_> {
             let authority;
             (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
             let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
-            (redirect["scheme"], redirect["hostname"]) = (scheme.into(), host.into());
+            redirect["scheme"] = scheme.into();
+            redirect["hostname"] = host.into();
             if let Ok(port) = port.parse::<u16>() {
                 redirect["port"] = port.into();
             }
@@ -237,7 +238,8 @@ impl Compiler<'_> {
             }
         };
         self.findings.differs("tls", "the cluster needs cert-manager");
-        let (meta, secret) = (self.meta_of(name, ""), format!("{}-certificate", name.name()));
+        let meta = self.meta_of(name, "");
+        let secret = format!("{}-certificate", name.name());
         let hosts: Vec<&str> = gateway.hosts().into_iter().collect();
         let hosts = if hosts.is_empty() { vec!["localhost"] } else { hosts };
         let certificate = json!({ "secretName": secret, "dnsNames": hosts, "issuerRef": { "name": name.name() } });

@@ -56,7 +56,8 @@ impl Compiler<'_> {
         else {
             return;
         };
-        let (meta, pods) = (self.meta_of(name, ""), json!({ "matchLabels": keys::selector(name) }));
+        let meta = self.meta_of(name, "");
+        let pods = json!({ "matchLabels": keys::selector(name) });
         let mtls =
             json!({ "selector": pods, "mtls": { "mode": if mesh.permissive { "PERMISSIVE" } else { "STRICT" } } });
         self.emit(Object::custom(SECURITY, "PeerAuthentication", &meta, mtls));

@@ -189,7 +189,8 @@ impl Compiler<'_> {
             singleton: _,
             once: _,
         } = workload.unit;
-        let (drains, can_sleep) = (!ports.is_empty() && drain.get() > 0, self.options.version.0 >= 30);
+        let drains = !ports.is_empty() && drain.get() > 0;
+        let can_sleep = self.options.version.0 >= 30;
         self.findings.differ([
             (!restart.is_default(), "restart", "replicas are always restarted, after ten seconds to five minutes"),
             (stop.is_some(), "stop", "the first process gets the image's stop signal"),

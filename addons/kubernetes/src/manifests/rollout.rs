@@ -174,7 +174,8 @@ impl Record {
         let good = good.filter(|good| revision_of(good) != revision_of(&target));
         // Without a good revision, there is nothing that could run meanwhile.
         let phase = if is_first || good.is_some() { Phase::Waiting } else { Phase::Rolling };
-        let (reason, trial) = (String::new(), None);
+        let reason = String::new();
+        let trial = None;
         Self {
             policy,
             target,
@@ -229,7 +230,8 @@ impl Record {
         let is_tidy = is_cleared && *is_pinned;
         match self.phase {
             Phase::Trying | Phase::Holding | Phase::Switched if self.policy.is_off() => {
-                (self.trial, self.pin) = (None, None);
+                self.trial = None;
+                self.pin = None;
                 self.enter(Phase::Rolling, *now);
             }
             Phase::Waiting if !may_start || !is_cleared => {}
@@ -300,13 +302,16 @@ impl Record {
     }
 
     fn enter(&mut self, phase: Phase, now: i64) {
-        (self.phase, self.since, self.progress) = (phase, now, 0);
+        self.phase = phase;
+        self.since = now;
+        self.progress = 0;
     }
 
     /// Restarts the deadline with each further healthy pod, and fails when it has passed.
     fn watch(&mut self, healthy: u32, is_late: bool, now: i64) {
         if healthy > self.progress {
-            (self.progress, self.since) = (healthy, now);
+            self.progress = healthy;
+            self.since = now;
         } else if is_late {
             self.fail(&format!("no new replica became healthy within {}", self.policy.update.deadline), now);
         }
@@ -317,7 +322,8 @@ impl Record {
             self.reason = reason.to_owned();
             // Without a rollback, the workload keeps its template. Pods on trial stay only if it is the good one.
             if self.runs_target() {
-                (self.trial, self.pin) = (None, None);
+                self.trial = None;
+                self.pin = None;
             }
             self.enter(Phase::Failed, now);
         }
@@ -330,7 +336,8 @@ impl Record {
             if self.earlier.is_none() {
                 self.pin = self.pin.as_ref().filter(|_| !self.runs_target()).map(|_| revision_of(good).to_owned());
             }
-            (self.trial, self.reason) = (None, reason.to_owned());
+            self.trial = None;
+            self.reason = reason.to_owned();
             self.enter(Phase::RollingBack, now);
         }
         true
@@ -345,7 +352,8 @@ impl Record {
                 self.trial = None;
                 self.pin = self.pin.as_ref().and(self.good.as_ref()).map(|good| revision_of(good).to_owned());
             }
-            (self.is_confirmed, self.reason) = (false, String::new());
+            self.is_confirmed = false;
+            self.reason = String::new();
             self.enter(phase, now);
         }
         is_over

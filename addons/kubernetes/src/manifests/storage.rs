@@ -200,7 +200,9 @@ impl Compiler<'_> {
 
     /// Emits a ConfigMap that is named by its content, so that a change replaces the pods and a rollback finds the old one.
     fn config_map(&mut self, name: &ServiceName, files: &[PackageFile], mode: i32) -> core::Volume {
-        let (mut texts, mut binaries, mut items) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut texts = BTreeMap::new();
+        let mut binaries = BTreeMap::new();
+        let mut items = Vec::new();
         for file in files {
             let key = config_key(&file.path);
             match String::from_utf8(file.bytes.clone()) {

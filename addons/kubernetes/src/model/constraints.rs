@@ -93,7 +93,8 @@ impl Constraints {
         own.rules.move_cost = hints.move_cost.map(|cost| cost.min(Rules::MAX_MOVE_COST));
         for hint in hints.spread.iter().take(MAX_RULES) {
             let spread = own.spread(&hint.label);
-            (spread.max, spread.weight) = (hint.max.filter(|max| *max > 0), hint.weight);
+            spread.max = hint.max.filter(|max| *max > 0);
+            spread.weight = hint.weight;
         }
         for rule in spec.topology_spread_constraints.iter().flatten().take(MAX_RULES) {
             own.refuse_if(!selects(rule.label_selector.as_ref(), labels), "it is spread together with other pods");
@@ -143,7 +144,8 @@ impl Constraints {
     }
 
     fn spread(&mut self, key: &str) -> &mut Spread {
-        let (label, all) = (topology(key), &mut self.rules.spread);
+        let label = topology(key);
+        let all = &mut self.rules.spread;
         let position = all.iter().position(|spread| spread.label == label).unwrap_or_else(|| {
             all.push(Spread::over(label));
             all.len() - 1

@@ -107,7 +107,8 @@ fn resources(amounts: &Amounts) -> (Cpu, Bytes, BTreeMap<String, Amount>) {
 }
 
 fn host(node: &NodeFacts, may_empty: bool) -> Host {
-    let (name, (cpu, memory, resources)) = (engine_name(&node.name), resources(&node.allocatable));
+    let name = engine_name(&node.name);
+    let (cpu, memory, resources) = resources(&node.allocatable);
     let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
     let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
     let acceptance = match node {
@@ -115,7 +116,8 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
         NodeFacts { is_failing: false, is_open: true, .. } => Acceptance::Ready,
         _ => Acceptance::Cordoned,
     };
-    let (labels, taints) = (labels.chain(own).collect(), node.taints.iter().map(taint_name).collect());
+    let labels = labels.chain(own).collect();
+    let taints = node.taints.iter().map(taint_name).collect();
     Host { resources, labels, taints, acceptance, ..Host::new(name, cpu, memory) }
 }
 
@@ -133,7 +135,8 @@ impl Surroundings<'_> {
     }
 
     fn rules(&self, pod: &PodFacts, is_free: bool) -> Rules {
-        let (constraints, own) = (&pod.constraints, service_of(pod));
+        let constraints = &pod.constraints;
+        let own = service_of(pod);
         let mut rules = match is_free {
             true => constraints.rules.clone(),
             false => Rules { layout: constraints.rules.layout, ..Rules::default() },
@@ -211,7 +214,8 @@ fn revision() -> Revision {
 impl Snapshot {
     /// Reads all nodes and pods.
     pub async fn read(api: &Kubernetes) -> Result<Self, ApiError> {
-        let (nodes, pods) = (api.list("Node", "", "").await?, api.list("Pod", "", "").await?);
+        let nodes = api.list("Node", "", "").await?;
+        let pods = api.list("Pod", "", "").await?;
         let nodes = nodes.into_iter().filter_map(|node| NodeFacts::of(&typed::<Node>(&node.0)?));
         let pods = pods.into_iter().filter_map(|pod| PodFacts::of(&typed::<Pod>(&pod.0)?));
         Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect() })

@@ -26,7 +26,8 @@ pub struct NodeFacts {
 impl NodeFacts {
     /// Reads a node.
     pub fn of(node: &Node) -> Option<Self> {
-        let (spec, status) = (node.spec.clone().unwrap_or_default(), node.status.as_ref()?);
+        let spec = node.spec.clone().unwrap_or_default();
+        let status = node.status.as_ref()?;
         let risk = node.metadata.annotations.as_ref().and_then(|all| all.get(RISK)).map(String::as_str);
         let holding = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
         let has = |is_this: &dyn Fn(&str) -> bool| holding.clone().any(|condition| is_this(&condition.type_));

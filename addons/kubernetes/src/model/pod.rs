@@ -65,7 +65,8 @@ fn merge(into: &mut Amounts, from: &Amounts, combine: fn(u64, u64) -> u64) {
 /// containers alone.
 fn requests(spec: &PodSpec) -> Amounts {
     let of = |container: &Container| amounts(container.resources.as_ref().and_then(|own| own.requests.as_ref()));
-    let (mut running, mut peak) = (Amounts::new(), Amounts::new());
+    let mut running = Amounts::new();
+    let mut peak = Amounts::new();
     for container in spec.init_containers.iter().flatten() {
         let mut meanwhile = running.clone();
         merge(&mut meanwhile, &of(container), u64::saturating_add);
@@ -85,11 +86,14 @@ fn requests(spec: &PodSpec) -> Amounts {
 impl PodFacts {
     /// Reads a pod. Returns `None` if it has ended.
     pub fn of(pod: &Pod) -> Option<Self> {
-        let (meta, spec, status) = (&pod.metadata, pod.spec.as_ref()?, pod.status.as_ref());
+        let meta = &pod.metadata;
+        let spec = pod.spec.as_ref()?;
+        let status = pod.status.as_ref();
         if matches!(status.and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed")) {
             return None;
         }
-        let (name, namespace) = (meta.name.as_deref()?, meta.namespace.as_deref()?);
+        let name = meta.name.as_deref()?;
+        let namespace = meta.namespace.as_deref()?;
         let labels = meta.labels.clone().unwrap_or_default();
         let annotation = |key| meta.annotations.as_ref()?.get(key).cloned();
         let owner = meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));

@@ -165,7 +165,8 @@ impl JobWriter<'_> {
 
     /// Sets the count, the restarts and the updates. Returns the kind of job.
     fn service(&mut self, service: &Service, group: &mut api::TaskGroup) -> &'static str {
-        let (update, restart) = (&service.update, &service.unit.restart);
+        let update = &service.update;
+        let restart = &service.unit.restart;
         let delay = nanos(restart.pause).max(1_000_000_000);
         let attempts = restart.attempts.unwrap_or(10);
         let mode = if restart.attempts.is_some() { "fail" } else { "delay" };

@@ -17,14 +17,17 @@ const FOLDERS: Folders =
 
 /// Returns a template with Nomad's own delimiters.
 fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str) -> api::Template {
-    let (left_delim, right_delim, perms) = ("{{".into(), "}}".into(), "0644".into());
+    let left_delim = "{{".into();
+    let right_delim = "}}".into();
+    let perms = "0644".into();
     api::Template { dest_path, embedded_tmpl, left_delim, right_delim, perms, change_mode, envvars: false }
 }
 
 /// Returns a template that gives `text` as it is, because its delimiter is not in the text.
 fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
     let mark = Revision::of(text).short();
-    let (left_delim, right_delim) = (format!("<{mark}"), format!("{mark}>"));
+    let left_delim = format!("<{mark}");
+    let right_delim = format!("{mark}>");
     // Nomad refuses an empty template.
     let text = if text.is_empty() { format!("{left_delim} \"\" {right_delim}") } else { text.to_owned() };
     api::Template { left_delim, right_delim, perms: format!("{mode:04o}"), ..template(dest_path, text, "restart") }
@@ -61,7 +64,8 @@ impl JobWriter<'_> {
         self.files(workload, [&data, &other_data], &mut task);
         group.tasks.extend(self.program(unit, &variables, &mut task));
         if let Some((architecture, _)) = closure(&unit.run, &mut self.findings) {
-            let (l_target, r_target) = ("${attr.cpu.arch}".into(), architecture.into());
+            let l_target = "${attr.cpu.arch}".into();
+            let r_target = architecture.into();
             group.constraints.push(api::Constraint { l_target, operand: "=", r_target });
             let store = api::VolumeRequest {
                 name: "nix".into(),
@@ -93,7 +97,8 @@ impl JobWriter<'_> {
     /// Returns the facts of a made-up replica. All that Nomad decides differs with `index`.
     fn facts(&self, workload: &Workload<'_>, index: u16) -> ReplicaFacts {
         let node = Name::new(&format!("node-{index}")).unwrap_or_else(|_| self.spec.cluster.clone());
-        let (is_inside, address) = (has_own_network(&workload.unit.run), ["10.0.0.1", "10.0.0.2"][usize::from(index)]);
+        let is_inside = has_own_network(&workload.unit.run);
+        let address = ["10.0.0.1", "10.0.0.2"][usize::from(index)];
         let on_node = |unit: &Unit| -> BTreeMap<Name, u16> {
             unit.ports.iter().map(|(name, port)| (name.clone(), port.number().unwrap_or(20_000 + index))).collect()
         };
@@ -286,7 +291,8 @@ impl JobWriter<'_> {
             (container.credentials.is_some(), "credentials", "the logins of the clients' Docker count"),
             (container.vm.is_some(), "isolation = \"vm\"", "Docker needs Kata Containers as the runtime kata"),
         ]);
-        (task.driver, task.user) = ("docker", container.user.clone().unwrap_or_default());
+        task.driver = "docker";
+        task.user = container.user.clone().unwrap_or_default();
         let devices = container.devices.iter().map(|path| json!({ "host_path": path, "container_path": path }));
         let settings = [
             Some(("image", json!(image))),

@@ -144,9 +144,11 @@ impl Fitting<'_> {
 
     /// Explains that the circuit does not fit, and finds the most qubits that would.
     async fn refusal(mut self, replicas: Option<u32>) -> Result<CommandError, CommandError> {
-        let (task, obstacles) = (self.task, std::mem::take(&mut self.obstacles));
+        let task = self.task;
+        let obstacles = std::mem::take(&mut self.obstacles);
         let qubits = task.program().qubits;
-        let (mut fits, mut too_many) = (0, qubits + usize::from(replicas.is_some()));
+        let mut fits = 0;
+        let mut too_many = qubits + usize::from(replicas.is_some());
         while too_many - fits > 1 {
             let middle = fits.midpoint(too_many);
             match self.first(middle, task.replica_counts(middle)).await? {

@@ -76,7 +76,8 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
     });
     let spec = in_force(client).await?;
     let setting = |name: &str| spec.services.get(run)?.unit.env.get(name)?.parse::<u32>().ok();
-    let (size, timeout) = (setting(REPLICAS).unwrap_or(1), setting(TIMEOUT).unwrap_or(u32::MAX));
+    let size = setting(REPLICAS).unwrap_or(1);
+    let timeout = setting(TIMEOUT).unwrap_or(u32::MAX);
     let end = tokio::select! {
         () = tokio::time::sleep(Duration::from_secs(timeout.into()) + GRACE) => {
             Ok(RunState::Failed(format!("the simulation has not ended within {timeout} s")))
@@ -145,7 +146,8 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
                         return Ok(state);
                     }
                     let mut display = display.borrow_mut();
-                    (display.state, display.changed) = (state, Instant::now());
+                    display.state = state;
+                    display.changed = Instant::now();
                     display.refresh()?;
                 }
             }
@@ -177,7 +179,8 @@ async fn replicas(
                 return Ok(RunState::Failed(format!("it needs {size} replicas, and was scaled to {desired}")));
             }
             if let Some(replica) = replicas.iter().find(|replica| replica.restarts >= MAX_RESTARTS) {
-                let (index, how) = (replica.index, replica.message.as_deref().unwrap_or("it gave no reason"));
+                let index = replica.index;
+                let how = replica.message.as_deref().unwrap_or("it gave no reason");
                 return Ok(RunState::Failed(format!("replica {index} has ended {} times: {how}", replica.restarts)));
             }
             let runs = |state| matches!(state, ReplicaState::Running | ReplicaState::Healthy);

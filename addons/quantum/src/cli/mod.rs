@@ -173,7 +173,8 @@ fn check(task: &Task, json: bool) -> Result<u8, CommandError> {
 }
 
 async fn list(client: &Client, json: bool) -> Result<u8, CommandError> {
-    let (spec, status) = (in_force(client).await?, client.status(None, connect::NO_WAIT).await?);
+    let spec = in_force(client).await?;
+    let status = client.status(None, connect::NO_WAIT).await?;
     let runs: Vec<_> = status.services.iter().filter(|service| declare::is_run(&spec, &service.name)).collect();
     let stages = runs.iter().map(|run| follow::stage(client, &run.name));
     let stages: Vec<Option<Stage>> = futures_util::stream::iter(stages).buffered(8).collect().await;

@@ -106,7 +106,8 @@ pub(super) fn outcome(outcome: &Outcome) -> String {
         let _ = write!(end, " from a checkpoint at {:.0} %", (100.0 * share).floor());
     }
     if outcome.replicas > 1 {
-        let (bytes, seconds) = (memory(outcome.exchange_bytes.into()), outcome.exchange_seconds);
+        let bytes = memory(outcome.exchange_bytes.into());
+        let seconds = outcome.exchange_seconds;
         let _ = write!(
             end,
             ", of which {seconds:.2} s for the exchange of {bytes} by each of {} replicas",
@@ -127,7 +128,8 @@ pub(super) fn outcome(outcome: &Outcome) -> String {
 fn histogram(heading: &str, counts: &BTreeMap<String, u64>) -> String {
     let mut rows: Vec<(&String, u64)> = counts.iter().map(|(bits, shots)| (bits, *shots)).collect();
     let sum = |rows: &[(&String, u64)]| rows.iter().map(|(_, shots)| *shots).fold(0, u64::saturating_add);
-    let (total, most) = (sum(&rows).max(1), counts.values().copied().max().unwrap_or(0).max(1));
+    let total = sum(&rows).max(1);
+    let most = counts.values().copied().max().unwrap_or(0).max(1);
     rows.sort_by_key(|(_, shots)| Reverse(*shots));
     let others = rows.split_off(ROWS.min(rows.len()));
     rows.sort();
@@ -139,7 +141,8 @@ fn histogram(heading: &str, counts: &BTreeMap<String, u64>) -> String {
     }
     let mut text = table.render();
     if !others.is_empty() {
-        let (results, shots) = (count(others.len() as u64, "rarer result"), count(sum(&others), "shot"));
+        let results = count(others.len() as u64, "rarer result");
+        let shots = count(sum(&others), "shot");
         let _ = writeln!(text, "… and {results} with {shots}; --json has all");
     }
     text

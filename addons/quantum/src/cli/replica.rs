@@ -41,7 +41,8 @@ fn gang() -> Result<Gang, CommandError> {
     let key = std::fs::read(variable::<PathBuf>(&file_variable(KEY))?)?;
     let endpoints =
         variable::<PathBuf>("ICEFIELD_ENDPOINTS")?.join(format!("{}.json", variable::<String>("ICEFIELD_SERVICE")?));
-    let (rank, size): (usize, usize) = (variable("ICEFIELD_INDEX")?, variable(REPLICAS)?);
+    let rank: usize = variable("ICEFIELD_INDEX")?;
+    let size: usize = variable(REPLICAS)?;
     if rank >= size || !size.is_power_of_two() {
         return Err(CommandError::new(format!("this run has {size} replicas, and cannot be scaled")));
     }

@@ -50,7 +50,8 @@ impl Arrivals {
     async fn greet(self: Arc<Self>, socket: TcpStream, acceptor: TlsAcceptor, size: usize) -> io::Result<()> {
         configure(&socket)?;
         let mut stream = Stream::from(acceptor.accept(socket).await?);
-        let (rank, attempt) = (stream.read_u32().await? as usize, stream.read_u64().await?);
+        let rank = stream.read_u32().await? as usize;
+        let attempt = stream.read_u64().await?;
         if rank < size {
             self.waiting.lock().insert(rank, (attempt, stream));
             self.changed.notify_one();

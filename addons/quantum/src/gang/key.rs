@@ -42,10 +42,12 @@ impl RunKey {
     }
 
     fn configure(pem: &[u8]) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let (certificate, key) = (CertificateDer::from_pem_slice(pem)?, PrivateKeyDer::from_pem_slice(pem)?);
+        let certificate = CertificateDer::from_pem_slice(pem)?;
+        let key = PrivateKeyDer::from_pem_slice(pem)?;
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone())?;
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))

@@ -108,7 +108,8 @@ impl Links {
     /// Returns the blocks of all replicas in the order of their ranks. `counts` has the length of each.
     pub(crate) fn gather_counted<T: Pod>(&self, own: &[T], counts: &[usize]) -> io::Result<Vec<T>> {
         let mut all = vec![T::zeroed(); counts.iter().sum()];
-        let (mut sends, mut receives) = (Vec::new(), Vec::new());
+        let mut sends = Vec::new();
+        let mut receives = Vec::new();
         let mut rest = &mut all[..];
         for (rank, count) in counts.iter().enumerate() {
             let block;

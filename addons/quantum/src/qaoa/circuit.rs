@@ -60,13 +60,16 @@ impl QaoaCircuit {
             *angle += if direction.is_multiple_of(2) { stride } else { -stride };
             let outcome = simulate(model, &angles, &energies)?;
             if outcome.mean_energy < best.mean_energy {
-                (best, self.angles, failures) = (outcome, angles, 0);
+                best = outcome;
+                self.angles = angles;
+                failures = 0;
                 continue;
             }
             direction = (direction + 1) % directions;
             failures += 1;
             if failures == directions {
-                (stride, failures) = (stride / 2.0, 0);
+                stride /= 2.0;
+                failures = 0;
             }
         }
         Some(best)
@@ -148,7 +151,8 @@ mod tests {
 
     #[test]
     fn one_layer_has_the_mean_energy_that_theory_gives() {
-        let (gamma, beta) = (0.4_f64, 0.3_f64);
+        let gamma = 0.4_f64;
+        let beta = 0.3_f64;
         let mean = |model: Ising| {
             let outcome = simulate(&model, &[[gamma, beta]], &energies(&model)).unwrap();
             outcome.mean_energy + model.energy(&[])

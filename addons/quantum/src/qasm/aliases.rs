@@ -39,7 +39,8 @@ enum Positions {
 impl Alias {
     /// Returns the expression for the position of the alias's element `index` in the register.
     fn position(&self, index: &[Token]) -> Vec<Token> {
-        let (at, length) = (&self.register, &self.length[..]);
+        let at = &self.register;
+        let length = &self.length[..];
         let own = at.quote("(((§) + §) % §)", &[index, length, length]);
         let inside = match &self.positions {
             Positions::Range { first, step } => at.quote("§ + § * §", &[from_ref(first), from_ref(step), &own]),
@@ -71,7 +72,8 @@ impl Alias {
 /// Splits `FIRST:STEP:LAST` or `FIRST:LAST`. Returns `None` for a single index.
 fn range(index: &[Token]) -> Option<[Vec<Token>; 3]> {
     let colon = find(index, ":")?;
-    let (first, rest) = (index[..colon].to_vec(), &index[colon + 1..]);
+    let first = index[..colon].to_vec();
+    let rest = &index[colon + 1..];
     Some(match find(rest, ":") {
         Some(colon) => [first, rest[..colon].to_vec(), rest[colon + 1..].to_vec()],
         None => [first, vec![index[colon].with("1")], rest.to_vec()],
@@ -122,11 +124,13 @@ impl Lowering<'_> {
         if let Some((members, _)) = group(index, 0, "{") {
             let members: Vec<Token> = items(members).into_iter().map(position).collect();
             let list = members.iter().map(|member| vec![member.clone()]).collect::<Vec<_>>().join(&register.with(","));
-            let (whole, length) = (register.quote("{§}", &[&list]), vec![register.with(members.len().to_string())]);
+            let whole = register.quote("{§}", &[&list]);
+            let length = vec![register.with(members.len().to_string())];
             return Alias { register, whole, length, positions: Positions::Set(members) };
         }
         let Some([first, step, last]) = range(index) else {
-            let (first, one) = (position(index), register.with("1"));
+            let first = position(index);
+            let one = register.with("1");
             return Alias {
                 register,
                 whole: vec![first.clone()],
@@ -134,10 +138,12 @@ impl Lowering<'_> {
                 positions: Positions::Range { first, step: one },
             };
         };
-        let (first, last) = (position(&first), position(&last));
+        let first = position(&first);
+        let last = position(&last);
         let step = variable("§", &[&step]);
         let [a, s, b] = [&first, &step, &last].map(from_ref);
-        let (whole, length) = (register.quote("§:§:§", &[a, s, b]), register.quote("((§ - §) / § + 1)", &[b, a, s]));
+        let whole = register.quote("§:§:§", &[a, s, b]);
+        let length = register.quote("((§ - §) / § + 1)", &[b, a, s]);
         Alias { register, whole, length, positions: Positions::Range { first, step } }
     }
 

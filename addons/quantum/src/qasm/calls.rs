@@ -142,7 +142,8 @@ impl Lowering<'_> {
             self.refuse_calls(&tokens[at..], "the second operand of `&&` or `||`")?;
         }
         let mut result = Vec::new();
-        let (mut rest, mut next) = (&tokens[..], Some(first));
+        let mut rest = &tokens[..];
+        let mut next = Some(first);
         while let Some(at) = next {
             let name = &rest[at];
             let Some(subroutine) = self.subroutines.get(&name.text).cloned() else {
@@ -173,7 +174,8 @@ impl Lowering<'_> {
         scope: &Scope,
     ) -> Result<Option<Vec<Token>>, QasmError> {
         if arguments.len() != subroutine.parameters.len() {
-            let (wanted, given) = (subroutine.parameters.len(), arguments.len());
+            let wanted = subroutine.parameters.len();
+            let given = arguments.len();
             return Err(name.error(format!("`{}` takes {wanted} argument(s), but gets {given}", name.text)));
         }
         let mut inner = Scope {

@@ -78,7 +78,9 @@ fn is_in_word(c: char) -> bool {
 pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> {
     let mut tokens = Vec::new();
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let (mut line, mut spaced, mut starts_line) = (1, true, true);
+    let mut line = 1;
+    let mut spaced = true;
+    let mut starts_line = true;
     while let Some(first) = rest.chars().next() {
         let at = Position { file: Rc::clone(file), line };
         let line_end = || rest.find('\n').unwrap_or(rest.len());
@@ -94,7 +96,9 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
         };
         if skipped > 0 {
             let lines = rest[..skipped].matches('\n').count() as u32;
-            (line, spaced, starts_line) = (line + lines, true, starts_line || lines > 0);
+            line += lines;
+            spaced = true;
+            starts_line = starts_line || lines > 0;
             rest = &rest[skipped..];
             continue;
         }
@@ -110,7 +114,9 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
             first.len_utf8()
         };
         tokens.push(Token { text: rest[..length].into(), spaced, at });
-        (rest, spaced, starts_line) = (&rest[length..], false, false);
+        rest = &rest[length..];
+        spaced = false;
+        starts_line = false;
     }
     Ok(tokens)
 }

@@ -184,7 +184,8 @@ impl Lowering<'_> {
     fn loop_head(&mut self, head: &[Token], scope: &mut Scope) -> Result<Vec<Token>, QasmError> {
         let at = head.iter().position(|token| token.is("in")).filter(|at| *at > 1);
         let at = at.ok_or_else(|| head[0].error("this `for` has no variable"))?;
-        let (start, values) = (self.rewrite(&head[..at - 1], scope)?, self.rewrite(&head[at..], scope)?);
+        let start = self.rewrite(&head[..at - 1], scope)?;
+        let values = self.rewrite(&head[at..], scope)?;
         let variable = self.bind(&head[at - 1], scope);
         Ok(head[0].quote("§ § §", &[&start, &[variable], &values]))
     }

@@ -28,7 +28,8 @@ pub(super) fn likely_mistakes(tokens: &[Token]) -> impl Iterator<Item = QasmErro
     let number = |token: &Token| token.text.parse::<u64>().ok();
     tokens.windows(5).filter_map(move |window| {
         let [before, first, operator, second, after] = window else { return None };
-        let (a, b) = (number(first)?, number(second)?);
+        let a = number(first)?;
+        let b = number(second)?;
         match &*operator.text {
             "/" if before.is_any(&["(", ",", "="]) && !after.is(".") && a.checked_rem(b)? != 0 => {
                 Some(first.error(format!("{a} / {b} is {} in OpenQASM 3; write {a}.0 / {b} for a fraction", a / b)))

@@ -123,7 +123,8 @@ fn run_steps(
     let resumed = restored.is_some().then(|| work.share(first));
     let mut progress = Progress { done: work.share(first), saved: resumed, resumed, ..Progress::default() };
     report(&progress);
-    let (start, mut last_saved) = (Instant::now(), Instant::now());
+    let start = Instant::now();
+    let mut last_saved = Instant::now();
     let mut exchanges = Exchanges::default();
     work.start(restored.as_mut().map(|(_, state)| state as &mut dyn Read))?;
     for step in first..work.steps() {
@@ -172,7 +173,9 @@ struct Exchanges {
 
 impl Exchanges {
     fn count<T>(&mut self, links: &Links, work: impl FnOnce() -> T) -> T {
-        let (before, result, after) = (links.cost(), work(), links.cost());
+        let before = links.cost();
+        let result = work();
+        let after = links.cost();
         self.bytes += after.0 - before.0;
         self.time += after.1 - before.1;
         result

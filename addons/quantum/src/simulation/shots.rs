@@ -35,7 +35,9 @@ impl<'a> Shots<'a> {
         let has_one_state = task.program.flow == ControlFlow::Unitary
             && (task.settings.noise.is_none() || task.method == Method::DensityMatrix);
         // The first batches are small, so that an endless loop is found in one shot, and the estimate comes early.
-        let (mut batches, mut left, mut size) = (Vec::new(), shots, if has_one_state { shots } else { 1 });
+        let mut batches = Vec::new();
+        let mut left = shots;
+        let mut size = if has_one_state { shots } else { 1 };
         while left > 0 {
             batches.push(size.min(left));
             left -= size.min(left);

@@ -33,7 +33,8 @@ impl Transport {
         exchange: impl FnOnce() -> T + Send,
         visit: &mut dyn FnMut(&mut [Complex64]),
     ) -> T {
-        let ((sender, sent), (answer, answers)) = (sync_channel(0), sync_channel(0));
+        let (sender, sent) = sync_channel(0);
+        let (answer, answers) = sync_channel(0);
         let set = |diversion| *self.diversion.lock() = diversion;
         set(Some((sender, answers)));
         std::thread::scope(|scope| {

@@ -50,7 +50,8 @@ impl<'a> FinalVector<'a> {
         self.shard.read(&mut |block| mass += block.iter().map(Complex64::norm_sqr).sum::<f64>())?;
         let masses = self.links.gather(&[mass])?;
         let sum_before = |rank: usize| masses[..rank].iter().sum::<f64>();
-        let (total, rank) = (sum_before(masses.len()), self.links.rank());
+        let total = sum_before(masses.len());
+        let rank = self.links.rank();
         let own = sum_before(rank)..sum_before(rank + 1);
         let mut random = SmallRng::seed_from_u64(self.task.settings.seed);
         let draws = (0..self.task.settings.shots).map(|_| (random.r#gen::<f64>() * total).min(total.next_down()));
@@ -58,7 +59,9 @@ impl<'a> FinalVector<'a> {
         draws.sort_unstable_by(|a, b| b.total_cmp(a));
 
         let mut states = Vec::with_capacity(draws.len());
-        let (mut index, mut last_possible, mut cumulative) = (self.offset(), self.offset(), own.start);
+        let mut index = self.offset();
+        let mut last_possible = self.offset();
+        let mut cumulative = own.start;
         self.shard.read(&mut |block| {
             for probability in block.iter().map(Complex64::norm_sqr) {
                 cumulative += probability;
@@ -160,7 +163,8 @@ impl Work for FinalVector<'_> {
         let values =
             if products.is_empty() { Vec::new() } else { self.shard.backend().pauli_expectations(&products)? };
         self.shard.sort()?;
-        let (counts, amplitudes) = (self.counts()?, self.amplitudes()?);
+        let counts = self.counts()?;
+        let amplitudes = self.amplitudes()?;
         Ok(Results { counts, amplitudes, expectations: expectations(observables, values), ..Results::default() })
     }
 }

@@ -60,8 +60,9 @@ impl Run {
         if let (_, _, Some(before)) = std::mem::replace(&mut self.replicas[rank], (node.into(), port, None)) {
             before.shutdown_background();
         }
-        let (endpoints, size, folder) =
-            (self.folder.path().join("endpoints"), self.replicas.len(), self.folder_of(rank));
+        let endpoints = self.folder.path().join("endpoints");
+        let size = self.replicas.len();
+        let folder = self.folder_of(rank);
         let gang =
             Gang { rank, size, node: node.into(), listen: (address.clone(), port), endpoints, key: self.key.clone() };
         std::fs::create_dir_all(&folder).unwrap();
@@ -113,7 +114,8 @@ impl Drop for Run {
 
 #[track_caller]
 fn assert_same(found: &Outcome, expected: &Outcome) {
-    let (found, expected) = (&found.results, &expected.results);
+    let found = &found.results;
+    let expected = &expected.results;
     assert_eq!(found.counts, expected.counts);
     assert_eq!((found.amplitudes.len(), found.expectations.len()), (8, 1));
     for (a, b) in found.amplitudes.iter().zip(&expected.amplitudes) {

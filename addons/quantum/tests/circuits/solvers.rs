@@ -1,8 +1,8 @@
 //! QAOA as a sampler and as a placement solver.
 
 use icefield_ising::Sampler;
-use icefield_quantum::{Qaoa, QaoaCircuit};
 use icefield_optimizer::{Random, Solver};
+use icefield_quantum::{Qaoa, QaoaCircuit};
 use proptest::prelude::*;
 
 use crate::contract::{check_contract, check_sampler, glass, lowest, preferring, settings, solve, verdict};
@@ -55,6 +55,7 @@ fn qaoa_gains_more_than_its_control_in_as_many_rounds() {
     let (problem, start) = preferring(400, 4, 600);
     let before = verdict(&problem, &start).2.amount;
     let gain = |solver, steps| before - solve(solver, &problem, &start, 1, steps).cost.amount;
-    let (own, control) = (gain(&Qaoa, 50_000), gain(&Qaoa::CONTROL, 50_000));
+    let own = gain(&Qaoa, 50_000);
+    let control = gain(&Qaoa::CONTROL, 50_000);
     assert!(own > control, "{own} against {control}");
 }

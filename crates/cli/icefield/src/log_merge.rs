@@ -306,7 +306,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_log_holds_no_other_up() {
-        let ((one, first), (two, second), (_silent, third)) = (live(), live(), live());
+        let (one, first) = live();
+        let (two, second) = live();
+        let (_silent, third) = live();
         let mut merge = LogMerge::new([first, second, third], true, None);
         one.send(Ok(lines(0, &[5], true))).unwrap();
         two.send(Ok(lines(1, &[3], true))).unwrap();
@@ -321,7 +323,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_lines_come_first_and_then_new_ones() {
-        let ((one, first), (two, second)) = (live(), live());
+        let (one, first) = live();
+        let (two, second) = live();
         let mut merge = LogMerge::new([first, second], true, Some(2));
         one.send(Ok(lines(0, &[1, 5], true))).unwrap();
         two.send(Ok(lines(1, &[2, 3], true))).unwrap();

@@ -57,7 +57,9 @@ mod tests {
 
     #[test]
     fn lines_of_two_nodes_are_in_order_only_beyond_the_errors_of_both() {
-        let (name, at, error) = (|text| Name::new(text).unwrap(), Timestamp::from_millis(100), Nanos::new(2_000_000));
+        let name = |text| Name::new(text).unwrap();
+        let at = Timestamp::from_millis(100);
+        let error = Nanos::new(2_000_000);
         let bound = Some(ClockBound { offset_ns: 0, error, grade: Some(error), since: at });
         let clock =
             ClockReport { at, state: ClockState::Synchronised, source: None, bound, leap: false, receiver: None };

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use clap::Args;
 use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
-use icefield_provision::image::{Format, RootImage};
 use icefield_nix::{ImageOrder, image_target};
+use icefield_provision::image::{Format, RootImage};
 use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
 
@@ -171,7 +171,8 @@ impl ImageOptions {
             view.note("waiting for another command that builds an image …");
             lock.lock()?;
         }
-        let (folder, work) = (all.join(path.as_str()), all.join(".work"));
+        let folder = all.join(path.as_str());
+        let work = all.join(".work");
         let runtime = connect::runtime()?;
         let mut origin = ImageOrigin::Unchanged;
         if !image.format.disk.into_iter().chain(["kernel", "initrd", "cmdline"]).all(|file| folder.join(file).exists())

@@ -310,7 +310,8 @@ pub(crate) mod tests {
     fn what_waits_for_a_person_is_told_apart_from_what_goes_on() {
         let mut status = status([HEALTHY, HEALTHY], RolloutState::Progressing);
         let rollout = status.services[0].rollout.as_mut().unwrap();
-        (rollout.phase, rollout.message) = (Some(RolloutPhase::Held), "`icefield rollout confirm web`".into());
+        rollout.phase = Some(RolloutPhase::Held);
+        rollout.message = "`icefield rollout confirm web`".into();
         let revision = Revision::of("spec");
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
         status.services[0].rollout.as_mut().unwrap().message = "goes on after 5s".into();
@@ -323,7 +324,8 @@ pub(crate) mod tests {
     fn a_restart_that_waits_for_nothing_gives_no_reason() {
         let mut status = status([HEALTHY, HEALTHY], RolloutState::Done);
         let rollout = status.services[0].rollout.as_mut().unwrap();
-        (rollout.restarted, rollout.message) = (Some(1), String::new());
+        rollout.restarted = Some(1);
+        rollout.message = String::new();
         let Progress::Waiting(lines) = progress(&status, &Revision::of("spec"), false) else { panic!("not waiting") };
         assert_eq!(lines, ["web: 1/2 restarted"]);
     }

@@ -36,7 +36,8 @@ impl<'a> StatusFollower<'a> {
     pub async fn next(&mut self, limit: Duration) -> Result<Option<Status>, CommandError> {
         match self.client.status(self.seen, limit).await {
             Ok(status) => {
-                (self.seen, self.silent_since) = (Some(status.index), None);
+                self.seen = Some(status.index);
+                self.silent_since = None;
                 Ok(Some(status))
             }
             Err(error) if error.is_passing() => {

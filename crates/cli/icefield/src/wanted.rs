@@ -72,7 +72,8 @@ impl WantedArgs {
     ) -> Result<Wanted, CommandError> {
         let name = self.part.declaration.as_ref();
         let mut declaration = name.cloned().map(Declaration::new);
-        let (mut selection, mut infrastructure) = (None, Infrastructure::default());
+        let mut selection = None;
+        let mut infrastructure = Infrastructure::default();
         let spec = if let Some(version) = self.version {
             let client = connect::require(cluster)?;
             connect::runtime()?.block_on(past_spec(&client, declaration.as_mut(), version))?
@@ -142,6 +143,7 @@ async fn past_spec(
         CommandError::new(format!("version {version} of {name} is not kept"))
             .hint(format!("`icefield history -d {name}` lists those that are"))
     })?;
-    (declaration.commit, declaration.variables) = (release.commit, release.variables);
+    declaration.commit = release.commit;
+    declaration.variables = release.variables;
     Ok(Spec::clone(&release.spec))
 }

@@ -45,7 +45,8 @@ fn every_example_can_be_checked_and_planned() {
 
 #[test]
 fn links_between_documents_lead_somewhere() {
-    let (mut links, mut broken) = (0, Vec::new());
+    let mut links = 0;
+    let mut broken = Vec::new();
     for page in [pages("docs"), pages("")].concat() {
         for link in links_of(&prose(&page)) {
             links += 1;

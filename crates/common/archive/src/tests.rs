@@ -39,7 +39,8 @@ fn hostile(entries: &[(&[u8], EntryType, &str)]) -> Vec<u8> {
 #[test]
 fn a_folder_is_the_same_after_the_copy() {
     let folder = tempfile::tempdir().unwrap();
-    let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+    let from = folder.path().join("from");
+    let to = folder.path().join("to");
     let long = "n".repeat(200);
     fs::create_dir_all(from.join(&long).join("empty")).unwrap();
     fs::write(from.join(&long).join(&long), vec![7; 100_000]).unwrap();
@@ -76,7 +77,8 @@ fn a_folder_is_the_same_after_the_copy() {
 #[test]
 fn nothing_is_written_outside_of_the_destination() {
     let folder = tempfile::tempdir().unwrap();
-    let (to, other) = (folder.path().join("to"), folder.path().join("other"));
+    let to = folder.path().join("to");
+    let other = folder.path().join("other");
     fs::create_dir_all(to.join("x")).unwrap();
     fs::create_dir(&other).unwrap();
     let file = EntryType::Regular;
@@ -102,7 +104,8 @@ fn nothing_is_written_outside_of_the_destination() {
 #[test]
 fn a_copy_that_breaks_off_leaves_no_half_files() {
     let folder = tempfile::tempdir().unwrap();
-    let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+    let from = folder.path().join("from");
+    let to = folder.path().join("to");
     fs::write(&from, vec![1; 10_000]).unwrap();
     fs::create_dir(&to).unwrap();
     fs::write(to.join("from"), "before").unwrap();

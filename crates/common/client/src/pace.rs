@@ -123,10 +123,13 @@ mod tests {
 
     /// Returns the longest time from a due heartbeat until the agent asks another server, and the attempts until then.
     fn until_it_leaves(mut pace: Pace) -> (Duration, u32) {
-        let (mut spent, mut attempts) = (Duration::ZERO, 0);
+        let mut spent = Duration::ZERO;
+        let mut attempts = 0;
         loop {
-            let (patience, leaves) = (pace.patience(), pace.leaves_silent_server());
-            (spent, attempts) = (spent + patience.max(pace.failed(true)), attempts + 1);
+            let patience = pace.patience();
+            let leaves = pace.leaves_silent_server();
+            spent += patience.max(pace.failed(true));
+            attempts += 1;
             if leaves {
                 return (spent, attempts);
             }

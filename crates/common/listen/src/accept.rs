@@ -123,7 +123,8 @@ async fn connection<H: Host>(
         return Box::pin(exchange(stream, http2, service, limits, slot, until, ends)).await;
     }
     // The handshake has shown that the client is not one of the crowd. Dropping the set ends the connection.
-    let (runtime, mut moved) = (listening.runtime.clone(), JoinSet::new());
+    let runtime = listening.runtime.clone();
+    let mut moved = JoinSet::new();
     let serve = Box::pin(async move {
         if register_here(stream.get_mut().0).is_ok() {
             exchange(stream, http2, service, &listening.limits, slot, until, ends).await;

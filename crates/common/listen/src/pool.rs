@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn unauthenticated_clients_never_take_the_slots_of_others() {
-        let (pool, address) = (pool(2, 3), IpAddr::from([127, 0, 0, 1]));
+        let pool = pool(2, 3);
+        let address = IpAddr::from([127, 0, 0, 1]);
         let server = pool.admit(address);
         server.authenticate(None).unwrap();
         let node = pool.admit(address);
@@ -242,7 +243,8 @@ mod tests {
 
     #[test]
     fn unauthenticated_clients_may_use_all_free_slots_without_tls() {
-        let (pool, address) = (Pool::new(SlotLimits::within(16, true)), IpAddr::from([127, 0, 0, 1]));
+        let pool = Pool::new(SlotLimits::within(16, true));
+        let address = IpAddr::from([127, 0, 0, 1]);
         let others: Vec<_> = (0..20).map(|_| pool.admit(address)).collect();
         assert_eq!(counts(&pool), (16, 0, 0));
         for other in &others[8..] {
@@ -254,7 +256,8 @@ mod tests {
 
     #[test]
     fn users_get_in_when_machines_have_taken_their_slots() {
-        let (pool, address) = (pool(16, 3), IpAddr::from([127, 0, 0, 1]));
+        let pool = pool(16, 3);
+        let address = IpAddr::from([127, 0, 0, 1]);
         let slots: Vec<_> = (0..7).map(|_| pool.admit(address)).collect();
         let machines = (0..4).map(|at| slots[at].authenticate(Some(&format!("node n{at}"))).is_ok());
         assert_eq!(Vec::from_iter(machines), [true, true, true, false]);
@@ -264,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_client_with_very_many_connections_loses_one() {
-        let (pool, address) = (pool(2, FAIR_SHARE + 1), IpAddr::from([127, 0, 0, 1]));
+        let pool = pool(2, FAIR_SHARE + 1);
+        let address = IpAddr::from([127, 0, 0, 1]);
         let keep = |owner| {
             let slot = pool.admit(address);
             slot.authenticate(Some(owner)).map(|()| slot)

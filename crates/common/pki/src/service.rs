@@ -76,7 +76,8 @@ impl ServiceCredential {
             .expect(USABLE)
             .with_root_certificates(bundle.roots())
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.certified))));
-        (config.alpn_protocols, config.resumption) = (vec![PROTOCOL.into()], Resumption::disabled());
+        config.alpn_protocols = vec![PROTOCOL.into()];
+        config.resumption = Resumption::disabled();
         Arc::new(config)
     }
 
@@ -90,7 +91,8 @@ impl ServiceCredential {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.certified))));
         config.alpn_protocols = vec![PROTOCOL.into()];
         // A resumed session would skip the check of certificates.
-        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         Arc::new(config)
     }
 }
@@ -135,7 +137,8 @@ mod tests {
     use crate::Identity;
 
     fn issue(authority: &Authority, service: &str, age: Duration) -> ServiceCredential {
-        let (key, names) = (KeyPair::generate().unwrap(), (&Name::new("c").unwrap(), &service.parse().unwrap()));
+        let key = KeyPair::generate().unwrap();
+        let names = (&Name::new("c").unwrap(), &service.parse().unwrap());
         let certificate = authority.issue_for_service(&key.request().unwrap(), names, before(age)).unwrap();
         ServiceCredential::from_pem(&(certificate + &key.to_pem())).unwrap()
     }

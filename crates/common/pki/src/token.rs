@@ -205,7 +205,8 @@ mod tests {
     #[test]
     fn two_are_never_the_same() {
         let authority = join().authority();
-        let (one, two) = (JoinToken::generate(authority).unwrap(), JoinToken::generate(authority).unwrap());
+        let one = JoinToken::generate(authority).unwrap();
+        let two = JoinToken::generate(authority).unwrap();
         assert!(one.id() != two.id() && !one.verify(&two.hash()));
     }
 

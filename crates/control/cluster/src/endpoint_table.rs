@@ -86,7 +86,10 @@ impl EndpointTable {
         }
         self.retain(|service| names.contains(service));
         self.encoded_names = encode(&names);
-        (self.directory, self.on_demand, self.names, self.earlier) = (directory, on_demand, names, Arc::new(earlier));
+        self.directory = directory;
+        self.on_demand = on_demand;
+        self.names = names;
+        self.earlier = Arc::new(earlier);
     }
 
     /// Drops the endpoints of the services for which `keep` returns false.
@@ -219,8 +222,8 @@ mod tests {
     #[test]
     fn a_copy_gets_only_the_differences_of_the_services_that_it_asks_for() {
         let [web, db]: [ServiceName; 2] = ["web", "db"].map(|name| name.parse().unwrap());
-        let (mut leader, mut copy) =
-            (EndpointTable { on_demand: true, ..EndpointTable::default() }, EndpointTable::default());
+        let mut leader = EndpointTable { on_demand: true, ..EndpointTable::default() };
+        let mut copy = EndpointTable::default();
         leader.set(web.clone(), list(0..500));
         leader.set(db.clone(), list(0..3));
         let mut follow = |leader: &EndpointTable| {

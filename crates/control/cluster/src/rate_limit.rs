@@ -46,7 +46,8 @@ impl RateLimit {
         let more = (now - self.since).get() / self.rate.refill.get();
         let refilled = u64::from(self.left).saturating_add(more);
         if refilled >= u64::from(self.rate.burst) {
-            (self.left, self.since) = (self.rate.burst, now.max(self.since));
+            self.left = self.rate.burst;
+            self.since = now.max(self.since);
         } else {
             self.left += u32::try_from(more).unwrap_or(u32::MAX);
             self.since += self.rate.refill * more;

@@ -24,7 +24,8 @@ pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Times
 pub(crate) fn judge(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
     /// Keeps a bucket at exactly the limit on the right side of it, despite the rounding of floating-point numbers.
     const EXACT: f64 = 1e-12;
-    let (deadline, succeeded) = (deadline.duration().as_secs_f64(), sample.requests - sample.errors);
+    let deadline = deadline.duration().as_secs_f64();
+    let succeeded = sample.requests - sample.errors;
     let Some(error) = error else { return [0.0, succeeded] };
     let met = within(sample, deadline - error + EXACT).min(succeeded);
     let beyond = sample.buckets.iter().find(|(bound, _)| *bound >= deadline + error - EXACT);

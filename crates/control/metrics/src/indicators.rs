@@ -51,7 +51,8 @@ impl ServiceHistory {
         now: u32,
     ) -> Result<Self, HistoryError> {
         let windows = service.objectives.values().map(|objective| (objective.window.get() / 1_000) as u32);
-        let (seconds, subject) = (windows.fold(seconds, u32::max), Subject::Service(name).key());
+        let seconds = windows.fold(seconds, u32::max);
+        let subject = Subject::Service(name).key();
         let coarse = if seconds > DAY { history.read(&subject, seconds, now)? } else { Points::default() };
         Ok(Self { fine: history.read(&subject, seconds.min(DAY), now)?, coarse })
     }
@@ -89,9 +90,11 @@ impl ServiceHistory {
     /// Returns the state of an objective.
     pub fn judge(&self, name: &Name, objective: &Objective) -> ObjectiveStatus {
         let rate = |seconds| self.bad_share(objective, seconds).unwrap_or(0.0) / objective.budget();
-        let (window, rules) = ((objective.window.get() / 1_000) as u32, burn_rules(objective));
+        let window = (objective.window.get() / 1_000) as u32;
+        let rules = burn_rules(objective);
         let raised = rules.iter().find(|rule| rule.windows.iter().all(|seconds| rate(*seconds) > rule.rate));
-        let (budget_left, burn_rate) = (1.0 - rate(window), rate(raised.unwrap_or(&rules[0]).windows[0]));
+        let budget_left = 1.0 - rate(window);
+        let burn_rate = rate(raised.unwrap_or(&rules[0]).windows[0]);
         let lasts = (budget_left > 0.0 && burn_rate > 1.0)
             .then(|| Millis::new((objective.window.get() as f64 * budget_left / burn_rate) as u64));
         let good = self.bad_share(objective, window).map(|bad| 1.0 - bad);

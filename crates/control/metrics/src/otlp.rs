@@ -153,8 +153,8 @@ pub fn encode_spans(resource: &[(&str, &str)], spans: &[FinishedSpan]) -> Vec<u8
             "status": span.error.as_ref().map_or_else(|| json!({}), |message| json!({"code": ERROR, "message": message})),
         })
     };
-    let (resource, spans): (Value, Vec<Value>) =
-        (attributes(resource.iter().copied()), spans.iter().map(encode).collect());
+    let resource: Value = attributes(resource.iter().copied());
+    let spans: Vec<Value> = spans.iter().map(encode).collect();
     json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [{"spans": spans}]}]})
         .to_string()
         .into_bytes()

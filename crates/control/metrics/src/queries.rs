@@ -67,7 +67,8 @@ impl Requests {
 
 /// Returns a regular expression for all numbers of seconds up to `limit`. PromQL cannot compare a label as a number.
 fn bounds_up_to(limit: Millis) -> String {
-    let (whole, fraction) = ((limit.get() / 1_000).min(3_600), format!("{:03}", limit.get() % 1_000));
+    let whole = (limit.get() / 1_000).min(3_600);
+    let fraction = format!("{:03}", limit.get() % 1_000);
     let mut forms = vec![r".*e-.*".to_owned(), whole.to_string()];
     forms.extend(
         (whole > 0)
@@ -108,7 +109,8 @@ pub fn charts(
     metrics: Option<&MetricsEndpoint>,
     seconds: u32,
 ) -> Vec<(&'static str, String)> {
-    let (window, all) = (format!("{seconds}s"), format!(r#"cluster="{cluster}""#));
+    let window = format!("{seconds}s");
+    let all = format!(r#"cluster="{cluster}""#);
     let within = |service: &ServiceName| {
         format!(r#"{all},namespace="{}",container="{}""#, namespace_of(service), service.name())
     };

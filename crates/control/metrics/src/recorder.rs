@@ -137,7 +137,8 @@ impl Recorder {
         let mut load = NodeLoad { disk: disk.filter(|disk| (0.0..=1.0).contains(disk)), path, ..NodeLoad::default() };
         for (replica, cpu, memory) in replicas.into_iter().filter(|(replica, ..)| is_own(replica)) {
             let cpu = cpu.filter(is_measured);
-            (load.cpu, load.memory) = (load.cpu + cpu.unwrap_or(0.0), load.memory + memory as f32);
+            load.cpu += cpu.unwrap_or(0.0);
+            load.memory += memory as f32;
             self.services.entry(replica.service).or_default().replicas.insert(replica.index, (cpu, memory as f32));
         }
         for (replica, took) in starts.into_iter().filter(|(replica, _)| is_own(replica)) {
@@ -166,8 +167,8 @@ impl Recorder {
     /// Ends the step, and returns its rows.
     pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
-        let (mut problems, mut room) =
-            (BTreeMap::new(), MOST_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len()));
+        let mut problems = BTreeMap::new();
+        let mut room = MOST_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len());
         let mut fits = |values: usize| room.checked_sub(values).map(|left| room = left).is_some();
         let mut index = None;
         for service in &status.services {

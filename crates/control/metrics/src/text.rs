@@ -166,7 +166,8 @@ fn split_quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     if text[end..].starts_with('"') {
         return Some((text[..end].into(), &text[end + 1..]));
     }
-    let (mut value, mut characters) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut characters = text.chars();
     loop {
         match characters.next()? {
             '"' => return Some((value.into(), characters.as_str())),
@@ -184,7 +185,8 @@ mod tests {
     use crate::exposition::write;
 
     fn read(text: &[u8], piece: usize) -> Result<Vec<String>, TextError> {
-        let (mut reader, mut found) = (TextReader::new(100), Vec::new());
+        let mut reader = TextReader::new(100);
+        let mut found = Vec::new();
         let mut visit = |one: &Reading<'_>| {
             found.push(format!("{:?} {}|{} {:?} {}", one.kind, one.family, one.suffix(), one.labels, one.value))
         };

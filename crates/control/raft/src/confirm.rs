@@ -42,7 +42,8 @@ async fn run(
 ) {
     let mut sharing = Vec::new();
     while waiting.recv_many(&mut sharing, usize::MAX).await > 0 {
-        let (is_busy, result) = (sharing.len() > 1, confirm(&raft).await);
+        let is_busy = sharing.len() > 1;
+        let result = confirm(&raft).await;
         for reply in sharing.drain(..) {
             drop(reply.send(result.clone()));
         }

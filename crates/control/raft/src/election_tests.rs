@@ -41,7 +41,8 @@ impl Transport for Link {
     fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let links = self.1.lock();
         let delay = |name: &str| links.delays.get(name).copied().unwrap_or_default();
-        let (group, delay) = (links.groups.get(&message.to.name).cloned(), delay(self.0).max(delay(&message.to.name)));
+        let group = links.groups.get(&message.to.name).cloned();
+        let delay = delay(self.0).max(delay(&message.to.name));
         let group = group.filter(|group| Some(group.name()) != links.unreachable);
         let delivery = tokio::spawn(async move {
             sleep(delay).await;
@@ -62,7 +63,8 @@ struct Three {
 
 impl Three {
     async fn start() -> Self {
-        let (links, home) = (Arc::<Mutex<Links>>::default(), tempfile::tempdir().unwrap());
+        let links = Arc::<Mutex<Links>>::default();
+        let home = tempfile::tempdir().unwrap();
         for name in NAMES {
             let config = GroupConfig {
                 name: name.into(),

@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn only_the_server_of_a_folder_opens_it_again() {
         let home = tempfile::tempdir().unwrap();
-        let (disk, group) = (disk(&home), form(&["a", "b"]));
+        let disk = disk(&home);
+        let group = form(&["a", "b"]);
         assert!(matches!(Label::open(&disk, "a", &Start::Resume), Err(FolderError::Empty { .. })));
         let label = Label::open(&disk, "a", &group).unwrap();
         assert_eq!(Label::open(&disk, "a", &group).unwrap(), label);
@@ -179,7 +180,8 @@ mod tests {
     #[test]
     fn a_newer_format_and_junk_are_refused() {
         let home = tempfile::tempdir().unwrap();
-        let (disk, group) = (disk(&home), form(&["a", "b"]));
+        let disk = disk(&home);
+        let group = form(&["a", "b"]);
         let label = home.path().join(LABEL);
         fs::write(&label, r#"{"format_version": 2, "whatever": true}"#).unwrap();
         let error = Label::open(&disk, "a", &group).unwrap_err();

@@ -31,7 +31,8 @@ pub(super) async fn watch_leader(
     let mut metrics = raft.server_metrics();
     loop {
         let now = {
-            let (is_silent, metrics) = (*is_silent.borrow_and_update(), metrics.borrow_and_update());
+            let is_silent = *is_silent.borrow_and_update();
+            let metrics = metrics.borrow_and_update();
             let change = metrics.membership_config.log_id().map_or(0, |change| change.index);
             let change = LogIndex::new(change);
             members.send_if_modified(|known| std::mem::replace(known, change) != change);

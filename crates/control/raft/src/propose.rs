@@ -109,7 +109,8 @@ fn stopped() -> ProposeError {
 }
 
 async fn run(raft: Raft, shared: Shared, mut proposals: mpsc::Receiver<PendingProposal>) {
-    let (mut in_flight, mut earliest) = (FuturesUnordered::new(), Instant::now());
+    let mut in_flight = FuturesUnordered::new();
+    let mut earliest = Instant::now();
     loop {
         let next = async {
             if earliest > Instant::now() {

@@ -42,7 +42,8 @@ impl Timings {
     /// Returns the default timings, stretched to another interval between heartbeats.
     pub fn with_heartbeat(heartbeat: Duration) -> Self {
         let usual = Self::default();
-        let (lease, election) = (heartbeat * 4, heartbeat * 2);
+        let lease = heartbeat * 4;
+        let election = heartbeat * 2;
         Self { heartbeat, lease, election, leader_timeout: usual.leader_timeout.max(lease * 2), ..usual }
     }
 

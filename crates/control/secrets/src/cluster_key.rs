@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_value_opens_with_its_key_and_as_what_it_is_alone() {
-        let (key, other) = (ClusterKey::generate().unwrap(), ClusterKey::generate().unwrap());
+        let key = ClusterKey::generate().unwrap();
+        let other = ClusterKey::generate().unwrap();
         let sealed = key.seal("shop/db", &value("hunter2")).unwrap();
         assert_eq!(key.open("shop/db", &sealed).unwrap(), value("hunter2"));
         assert_eq!(other.open("shop/db", &sealed), Err(VaultError::Closed));
@@ -196,7 +197,8 @@ mod tests {
 
     #[test]
     fn another_cluster_key_takes_over() {
-        let (key, next) = (ClusterKey::generate().unwrap(), ClusterKey::generate().unwrap());
+        let key = ClusterKey::generate().unwrap();
+        let next = ClusterKey::generate().unwrap();
         let sealed = key.seal("db", &value("hunter2")).unwrap();
         let rewrapped = key.rewrap("db", &sealed, &next).unwrap();
         assert_eq!(next.open("db", &rewrapped).unwrap(), value("hunter2"));
@@ -205,7 +207,8 @@ mod tests {
 
     #[test]
     fn the_key_is_granted_to_one_server() {
-        let (one, other) = (ServerKey::generate(), ServerKey::generate());
+        let one = ServerKey::generate();
+        let other = ServerKey::generate();
         let key = ClusterKey::generate().unwrap();
         let granted = key.grant(&one.public()).unwrap();
         let again = ClusterKey::granted(&one, &granted).unwrap();

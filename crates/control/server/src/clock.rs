@@ -44,7 +44,8 @@ impl Clock {
 
     /// Returns the absolute difference from the machine's clock.
     fn offset(&self) -> Duration {
-        let (own, machine) = (self.now(), Self::start().now());
+        let own = self.now();
+        let machine = Self::start().now();
         (own - machine).max(machine - own).duration()
     }
 

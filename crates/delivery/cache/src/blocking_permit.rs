@@ -94,7 +94,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_is_long_at_something_large_is_waited_for() {
         let permit = permit(Duration::from_secs(2));
-        let (progress, (sender, mut receiver)) = (permit.progress(), mpsc::channel(1));
+        let progress = permit.progress();
+        let (sender, mut receiver) = mpsc::channel(1);
         let sending = spawn_blocking(move || [1, 2].map(|next| permit.send(&sender, next).is_ok()));
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(250)).await;

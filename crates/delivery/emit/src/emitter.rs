@@ -45,7 +45,8 @@ impl<'a> Emitter<'a> {
     /// # Errors
     /// Fails if the target cannot express a value of the spec.
     pub fn shared(&self) -> Result<Vec<File>, EmitError> {
-        let (mut files, schedule) = (self.writer.shared()?, &self.schedule);
+        let mut files = self.writer.shared()?;
+        let schedule = &self.schedule;
         if !schedule.flows.is_empty() {
             files.push(File::new("flows.json", json(&schedule.flows)));
             let switch = |own: &Switch| File::new(format!("switches/{}.json", own.name), json(&schedule.yang(own)));

@@ -58,10 +58,12 @@ impl<'a> KeptRepository<'a> {
         let turn = u64::from_le_bytes(random()?) >> 11;
         let change = RepositoryChange { turn, step: RepositoryStep::Enter };
         let record = session.wait(session.client.call(ChangeRepository, [name], &change))?;
-        let (client, own) = (session.client.clone(), name.clone());
+        let client = session.client.clone();
+        let own = name.clone();
         let lease = session.keep_lease(move || {
-            let (client, name, change) =
-                (client.clone(), own.clone(), RepositoryChange { turn, step: RepositoryStep::Renew });
+            let client = client.clone();
+            let name = own.clone();
+            let change = RepositoryChange { turn, step: RepositoryStep::Renew };
             async move { client.call(ChangeRepository, [&name], &change).await.map(drop) }
         });
         let mut kept = Self { session, name: name.clone(), turn, lease, record };

@@ -115,7 +115,8 @@ fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {
 
 /// Returns the command for a Python application that needs a server around it, and that server if it must be installed.
 fn python_server(file: &str, files: &dyn ProjectFiles) -> Option<(String, Option<&'static str>)> {
-    let (module, text) = (file.strip_suffix(".py")?, files.read(file)?);
+    let module = file.strip_suffix(".py")?;
+    let text = files.read(file)?;
     // Returns the variable of the first line like `app = Flask(`, and true if that is at the top level.
     let variable = |class: &str| {
         text.lines().find_map(|line| {

@@ -72,7 +72,8 @@ impl<'a> Remote<'a> {
         declaration: Option<&DeclarationName>,
         (follow, credentials): (&'a Follow, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
-        let (git, fetched) = (session.new_repository()?, session.folders.fetched(declaration)?);
+        let git = session.new_repository()?;
+        let fetched = session.folders.fetched(declaration)?;
         Ok(Self { session, settings, policy, follow, credentials, fetched, git })
     }
 
@@ -110,7 +111,9 @@ impl<'a> Remote<'a> {
         what: &'static str,
     ) -> Result<String, PushError> {
         let scratch = self.session.new_path("scratch");
-        let (settings, policy, stop) = (self.settings, self.policy, &*self.session.stop);
+        let settings = self.settings;
+        let policy = self.policy;
+        let stop = &*self.session.stop;
         let sandbox = Sandbox {
             settings,
             policy,

@@ -221,7 +221,8 @@ impl Session {
     where
         F: Future<Output = Result<(), ClientError>> + Send,
     {
-        let (stop, is_lost) = (Arc::clone(&self.stop), Arc::new(AtomicBool::new(false)));
+        let stop = Arc::clone(&self.stop);
+        let is_lost = Arc::new(AtomicBool::new(false));
         let lost = Arc::clone(&is_lost);
         let task = self.runtime.spawn(async move {
             let length = Turn::LEASE.duration();

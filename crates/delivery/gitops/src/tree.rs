@@ -32,7 +32,8 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
     let mut objects = ObjectReader::start(git)?;
     count(&mut objects, &format!("{commit}^{{tree}}"), 0, &mut HashMap::new())?;
     let listing = run(git.command(["ls-tree", "-r", "-l", "-z", commit.as_str()]), &[], "list the files")?;
-    let (mut bytes, mut links) = (0_u64, BTreeMap::new());
+    let mut bytes = 0_u64;
+    let mut links = BTreeMap::new();
     for (facts, path) in listing.split('\0').filter_map(|line| line.split_once('\t')) {
         let [mode, _, id, size] = facts.split_whitespace().collect::<Vec<_>>()[..] else { return Err(damaged()) };
         if mode == "160000" {
@@ -86,11 +87,13 @@ fn count(
         return Err(too_deep());
     }
     let tree = objects.read(id, PATHS.saturating_sub(objects.bytes))?;
-    let (mut rest, mut extent) = (&tree[..], Extent::default());
+    let mut rest = &tree[..];
+    let mut extent = Extent::default();
     while !rest.is_empty() {
         // An entry is a mode in octal, a space, a name, a zero byte and a hash.
         let end = rest.iter().position(|byte| *byte == 0).ok_or_else(damaged)?;
-        let (head, hash) = (String::from_utf8_lossy(&rest[..end]), rest.get(end + 1..end + 21).ok_or_else(damaged)?);
+        let head = String::from_utf8_lossy(&rest[..end]);
+        let hash = rest.get(end + 1..end + 21).ok_or_else(damaged)?;
         let (mode, name) = head.split_once(' ').ok_or_else(damaged)?;
         if matches!(name, "" | "." | "..") || name.eq_ignore_ascii_case(".git") || name.contains('/') {
             return Err(PushError::refused(format!("it has a file called {name:?}")));
@@ -116,7 +119,8 @@ fn count(
 /// True if Linux would leave the repository while it resolves `path`. A loop of links leads nowhere.
 fn leads_out(path: &str, links: &BTreeMap<&str, String>) -> bool {
     let mut left: VecDeque<&str> = path.split('/').collect();
-    let (mut at, mut hops) = (String::new(), 0);
+    let mut at = String::new();
+    let mut hops = 0;
     while let Some(part) = left.pop_front() {
         let parent = at.rfind('/');
         match part {

@@ -104,7 +104,9 @@ impl<'a> Call<'a> {
             ErrorKind::NotFound => NixError::Absent { program: program.clone() },
             _ => NixError::NotRun { program: program.clone(), source },
         })?;
-        let (what, log, output) = (self.what, self.log, transcript.last_lines());
+        let what = self.what;
+        let log = self.log;
+        let output = transcript.last_lines();
         match end.map_err(|source| NixError::NotRun { program, source })? {
             End::Finished(status, answer) if status.success() => Ok(answer),
             End::Finished(status, _) if output.is_empty() => {
@@ -120,8 +122,10 @@ impl<'a> Call<'a> {
 
     /// Takes the program's output until it has ended, or must be stopped.
     fn follow(&self, child: &mut Child, transcript: &mut Transcript) -> std::io::Result<End> {
-        let (outputs, start) = (read_outputs(child), Instant::now());
-        let (mut answer, mut next_check) = (String::new(), start);
+        let outputs = read_outputs(child);
+        let start = Instant::now();
+        let mut answer = String::new();
+        let mut next_check = start;
         loop {
             match outputs.recv_timeout(POLL_INTERVAL) {
                 // Nix's garbage collector says so if it cannot read `/proc`, and does without.
@@ -187,7 +191,8 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
     if let Some(stdout) = child.stdout.take() {
         let sender = sender.clone();
         std::thread::spawn(move || {
-            let (mut stdout, mut answer) = (stdout.take(MAX_ANSWER + 1), Vec::new());
+            let mut stdout = stdout.take(MAX_ANSWER + 1);
+            let mut answer = Vec::new();
             // If reading fails halfway, the answer cannot be parsed, which the caller reports.
             let _ = stdout.read_to_end(&mut answer);
             let _ = sender.send(match stdout.limit() {

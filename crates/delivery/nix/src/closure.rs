@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn the_answers_of_all_versions_are_read() {
-        let (a, b) = ("d8saylrbwdk1qrhr29965vdb9ahx5y0d-a", "d8saylrbwdk1qrhr29965vdb9ahx5y0d-b");
+        let a = "d8saylrbwdk1qrhr29965vdb9ahx5y0d-a";
+        let b = "d8saylrbwdk1qrhr29965vdb9ahx5y0d-b";
         let list = format!(
             r#"[{{"path":"/s/x/{a}","narSize":7,"references":["/s/x/{a}"]}},{{"path":"/s/x/{b}","valid":false}}]"#
         );

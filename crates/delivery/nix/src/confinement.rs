@@ -106,7 +106,8 @@ impl Confinement {
         self.set_variables(&mut command)?;
         die_with_thread(&mut command);
         std::thread::scope(|scope| {
-            let ((sender, started), (_following, ended)) = (channel(), channel::<()>());
+            let (sender, started) = channel();
+            let (_following, ended) = channel::<()>();
             // The limits apply to one thread for good, and its children inherit them.
             scope.spawn(move || {
                 let _ =
@@ -138,7 +139,8 @@ impl Confinement {
     }
 
     fn restrict_this_thread(&self) -> Result<(), landlock::RulesetError> {
-        let (read, all) = (AccessFs::from_read(ABI::V3), AccessFs::from_all(ABI::V3));
+        let read = AccessFs::from_read(ABI::V3);
+        let all = AccessFs::from_all(ABI::V3);
         let rules = Ruleset::default().handle_access(all)?.scope(Scope::from_all(ABI::V6))?.create()?;
         let rules = rules.add_rules(path_beneath_rules(&self.readable, read))?;
         rules.add_rules(path_beneath_rules(&self.writable, all))?.restrict_self().map(drop)

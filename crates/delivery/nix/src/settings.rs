@@ -9,7 +9,8 @@ const MAX_FILES: usize = 32;
 /// Returns the settings in `files` and in those that they include, as the value of `NIX_CONFIG`. As in `NIX_USER_CONF_FILES`, the first
 /// file takes precedence. Files that cannot be read are left out.
 pub(crate) fn joined(files: &[PathBuf]) -> String {
-    let (mut text, mut files_left) = (String::new(), MAX_FILES);
+    let mut text = String::new();
+    let mut files_left = MAX_FILES;
     for file in files.iter().rev() {
         append(file, &mut text, &mut files_left);
     }

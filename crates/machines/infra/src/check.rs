@@ -133,7 +133,8 @@ impl Checker<'_> {
 
     /// Checks the type of a resource, and the arguments that the type requires.
     fn kind(&mut self, address: &Address, block: &Block) {
-        let (name, kind) = (address.provider(), &address.kind);
+        let name = address.provider();
+        let kind = &address.kind;
         let mistake = |message: String| Mistake::new(block.subject.clone(), message);
         let mut declared = self.infrastructure.providers.iter().filter(|provider| provider.name == name).peekable();
         let Some(known) = KnownProvider::named(name) else {

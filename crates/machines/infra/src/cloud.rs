@@ -165,7 +165,8 @@ impl CloudMachine {
     /// Returns the type and the arguments of the machine's resource, and the arguments that count only when it is made: the seed is
     /// gone once it was used, and a newer image must not replace a whole pool unasked.
     fn machine(&self, names: &PoolNames<'_>, all: &mut PoolResources) -> (&str, Value, &'static [&'static str]) {
-        let (node, user_data) = (names.each(Reference::NODE), names.each(Reference::USER_DATA[0]));
+        let node = names.each(Reference::NODE);
+        let user_data = names.each(Reference::USER_DATA[0]);
         let mut image = |kind, query| self.image.clone().unwrap_or_else(|| all.find_image(kind, names, query));
         match &self.cloud {
             Cloud::Hetzner { kind, location } => {

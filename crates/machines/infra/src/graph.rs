@@ -92,7 +92,9 @@ impl Graph {
             }
         }
         // Each one that is left waits for another of them, so any walk among them comes back to itself.
-        let (mut walk, mut places, mut next) = (Vec::new(), BTreeMap::new(), waits_for.keys().next().copied());
+        let mut walk = Vec::new();
+        let mut places = BTreeMap::new();
+        let mut next = waits_for.keys().next().copied();
         while let Some(address) = next {
             if let Some(start) = places.insert(address, walk.len()) {
                 mistakes.push(self.circle(&walk[start..]));
@@ -113,7 +115,8 @@ impl Graph {
         let mut names: Vec<String> = members.iter().take(SHOWN).map(name).collect();
         names.extend((members.len() > SHOWN).then(|| "…".to_owned()));
         names.push(name(&members[0]));
-        let (first, second) = (&self.blocks[members[0]], members[1 % members.len()]);
+        let first = &self.blocks[members[0]];
+        let second = members[1 % members.len()];
         let key = first.references().find(|(_, one)| self.needed(one) == Some(second)).map(|(key, _)| key);
         Mistake::new(first.subject.clone(), format!("references go in a circle: {}", names.join(" → ")))
             .at(key)

@@ -179,7 +179,9 @@ pub(crate) enum Piece<'a> {
 
 /// Splits a text into plain parts and references.
 pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
-    let (mut found, mut plain_from, mut opened) = (Vec::new(), 0, None);
+    let mut found = Vec::new();
+    let mut plain_from = 0;
+    let mut opened = None;
     for (at, letter) in text.char_indices() {
         if letter == OPEN {
             opened = Some(at);

@@ -219,7 +219,8 @@ impl<'a> Layout<'a> {
         names.remove(BUILT_IN);
         file["terraform"]["required_version"] = json!(">= 1.6");
         for name in names {
-            let (own, known) = (declared.iter().filter(|provider| provider.name == name), KnownProvider::named(name));
+            let own = declared.iter().filter(|provider| provider.name == name);
+            let known = KnownProvider::named(name);
             let source = own.clone().find_map(|provider| provider.source.as_deref());
             let version = own.clone().find_map(|provider| provider.version.as_deref());
             let required = &mut file["terraform"]["required_providers"][name];
@@ -303,7 +304,8 @@ impl<'a> StateWriter<'a> {
     }
 
     fn expression(&mut self, reference: &Reference) -> String {
-        let (layout, path) = (self.layout, reference.path.as_str());
+        let layout = self.layout;
+        let path = reference.path.as_str();
         // Seeds exist only for the machines that are about to be made.
         let seed = |read| format!("sensitive(try({read}(\"${{var.seeds}}/${{each.key}}/user-data\"), \"\"))");
         let of_main = match &reference.target {
@@ -351,7 +353,8 @@ impl<'a> StateWriter<'a> {
 
     /// Returns the resources of a pool that is all in the main state.
     fn groups(&self, pool: &Name) -> impl Iterator<Item = Address> {
-        let (layout, machine) = (self.layout, &self.layout.graph.machines[pool]);
+        let layout = self.layout;
+        let machine = &self.layout.graph.machines[pool];
         (1..=layout.infrastructure.pools[pool].count.div_ceil(GROUP)).map(|group| layout.in_group(machine, group))
     }
 

@@ -67,7 +67,8 @@ fn ports(spec: &Spec, machine: &Machine, agent_ports: &[u16]) -> String {
 
 /// Returns the settings of WSL's virtual machine. It has 1 GiB more than the replicas get, for the system and the agent.
 fn wslconfig(machine: &Machine) -> String {
-    let (cores, memory) = (machine.cpu.millis().div_ceil(1_000).max(1), machine.memory.get().div_ceil(1 << 20) + 1_024);
+    let cores = machine.cpu.millis().div_ceil(1_000).max(1);
+    let memory = machine.memory.get().div_ceil(1 << 20) + 1_024;
     format!(
         "[wsl2]\nprocessors={cores}\nmemory={memory}MB\nnetworkingMode=mirrored\nvmIdleTimeout=-1\n\n[general]\ninstanceIdleTimeout=-1\n"
     )

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn only_repeated_heartbeats_are_short() {
-        let (mut agent, mut server) = (HeartbeatLines::default(), HeartbeatLines::default());
+        let mut agent = HeartbeatLines::default();
+        let mut server = HeartbeatLines::default();
         assert!(server.read_heartbeat(b"\n").is_err(), "there is nothing to repeat");
         for (number, quiet, is_short) in [(1, true, false), (1, true, true), (1, false, false), (2, false, false)] {
             let alive = Alive { started: Timestamp::from_millis(7), number, quiet };
@@ -90,7 +91,8 @@ mod tests {
 
     #[test]
     fn only_answers_that_differ_in_nothing_but_their_time_are_short() {
-        let (mut agent, mut server) = (HeartbeatLines::default(), HeartbeatLines::default());
+        let mut agent = HeartbeatLines::default();
+        let mut server = HeartbeatLines::default();
         assert!(agent.read_reply(b"17\n").is_err(), "there is nothing to repeat");
         for (more, short) in [
             (r#""time":{"clock":1,"now":10}"#, None),

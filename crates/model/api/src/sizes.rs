@@ -33,7 +33,8 @@ impl Sizing {
     /// True if the cluster chooses the size, or if the proposal is less than half or more than all of what is asked.
     pub fn is_notable(&self) -> bool {
         let differs = |asked: u64, proposed: u64| proposed > asked || proposed < asked / 2;
-        let (asked, is_auto) = (self.asked, self.max_cpu.is_some() || self.max_memory.is_some());
+        let asked = self.asked;
+        let is_auto = self.max_cpu.is_some() || self.max_memory.is_some();
         is_auto
             || self.proposed.is_some_and(|Size { cpu, memory }| {
                 differs(asked.cpu.millis(), cpu.millis()) || differs(asked.memory.get(), memory.get())

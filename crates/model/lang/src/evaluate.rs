@@ -77,7 +77,8 @@ pub(crate) fn evaluate_for(
         && let Some(limit) = diagnostics.iter_mut().find(|diagnostic| diagnostic.place.is_none())
         && let Some(place) = busy_place(root, loader, vars, limits)
     {
-        (limit.place, limit.label) = (Some(place), Some("it was still busy here".to_owned()));
+        limit.place = Some(place);
+        limit.label = Some("it was still busy here".to_owned());
     }
     diagnostics.iter_mut().for_each(Diagnostic::tidy);
     let files = session.files.take();

@@ -177,7 +177,8 @@ impl MeshTarget {
 impl Spec {
     /// Returns the service `name`, if calls to it go through the mesh.
     pub fn mesh_member(&self, name: &ServiceName) -> Option<&Service> {
-        let (mesh, service) = (self.mesh.as_deref()?, self.services.get(name)?);
+        let mesh = self.mesh.as_deref()?;
+        let service = self.services.get(name)?;
         let team = || self.namespaces.get(name.namespace()?)?.team.as_ref();
         let is_named = name.namespace().is_some_and(|namespace| mesh.namespaces.contains(namespace))
             || team().is_some_and(|team| mesh.namespaces.contains(team));
@@ -213,7 +214,8 @@ mod tests {
     #[test]
     fn the_first_rule_shuts_out_all_that_no_rule_names() {
         let name = |text: &str| text.parse::<ServiceName>().unwrap();
-        let (http, admin) = (Name::new("http").unwrap(), Name::new("admin").unwrap());
+        let http = Name::new("http").unwrap();
+        let admin = Name::new("admin").unwrap();
         let of = |rules: &[Allow], caller, port| Allow::permission(rules, &name(caller), &name("shop/api"), port);
         let open = ["shop/web", "public", "bank/web"].map(|caller| of(&[], caller, &http));
         assert_eq!(open, [Permission::Everything, Permission::Everything, Permission::Nothing]);

@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn a_name_belongs_to_one_part() {
         let shop = "shop".parse().unwrap();
-        let (fleet, new) = (fleet(5, &["shop/db"]), declaring(&["shop/db", "shop/web"]));
+        let fleet = fleet(5, &["shop/db"]);
+        let new = declaring(&["shop/db", "shop/web"]);
         assert_eq!(fleet.declared_elsewhere(Some(&shop), &new), [(&"shop/db".parse().unwrap(), None)]);
         let whole = fleet.clone().with_part(Some(&shop), new.clone());
         assert_eq!(whole.declared_elsewhere(Some(&shop), &new), []);

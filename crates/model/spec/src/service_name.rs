@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn changes_its_namespace() {
-        let (shop, web) = (Name::new("shop").unwrap(), Name::new("web").unwrap());
+        let shop = Name::new("shop").unwrap();
+        let web = Name::new("web").unwrap();
         let plain = ServiceName::from(web);
         assert_eq!(plain.in_namespace(Some(&shop)), "shop/web");
         assert_eq!(plain.in_namespace(Some(&shop)).in_namespace(None), plain);

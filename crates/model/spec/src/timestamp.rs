@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn times_and_durations_combine() {
-        let (noon, minute) = (Timestamp::from_millis(43_200_000), Millis::new(60_000));
+        let noon = Timestamp::from_millis(43_200_000);
+        let minute = Millis::new(60_000);
         assert_eq!((noon + minute) - noon, minute);
         assert_eq!(noon - (noon + minute), Millis::default(), "a clock that goes back does no harm");
         assert_eq!((Timestamp::EPOCH - minute, Timestamp::MAX + minute), (Timestamp::EPOCH, Timestamp::MAX));

@@ -117,7 +117,8 @@ impl<'a> Check<'a> {
             let count = spec.node_count();
             self.report("pools", format!("{count} nodes are declared; at most {} may be", Spec::MAX_NODES));
         }
-        let (count, most) = (spec.replica_count(), spec.max_replicas());
+        let count = spec.replica_count();
+        let most = spec.max_replicas();
         if count > most {
             self.report("services", format!("{count} replicas are declared; at most {most} may be"));
         }

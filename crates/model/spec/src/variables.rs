@@ -261,7 +261,8 @@ mod tests {
         unit.ports.insert(name("raft-rpc"), crate::Port::Dynamic);
         unit.volumes.insert(name("write-log"), crate::Volume::default());
         unit.env.insert("LOG".into(), "$VOLUME_WRITE_LOG/log".into());
-        let (service, revision) = (name("db"), unit.revision());
+        let service = name("db");
+        let revision = unit.revision();
         let context = ReplicaContext {
             cluster: &service,
             service: &service.clone().into(),

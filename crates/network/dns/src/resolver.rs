@@ -154,7 +154,8 @@ mod tests {
         let mut question = MessageBuilder::new_vec().question();
         question.header_mut().set_rd(true);
         question.push((Name::<Vec<u8>>::from_chars("example.org".chars()).unwrap(), Rtype::TXT)).unwrap();
-        let (query, mut out) = (question.finish(), Vec::new());
+        let query = question.finish();
+        let mut out = Vec::new();
         for transport in [Transport::Udp, Transport::Tcp] {
             assert_eq!(resolver.answer_from_zone(&query, transport, Client::Local, &mut out), Verdict::Outside);
             assert_eq!(resolver.answer_from_zone(&query, transport, Client::Remote, &mut out), Verdict::Answered);

@@ -47,7 +47,8 @@ pub(crate) struct Candidate {
 impl Balancer {
     /// Creates the balancer of one service.
     pub(crate) fn of(candidates: impl IntoIterator<Item = Candidate>) -> Self {
-        let (mut groups, mut total) = (BTreeMap::<u16, Group>::new(), 0.0);
+        let mut groups = BTreeMap::<u16, Group>::new();
+        let mut total = 0.0;
         for Candidate { replica, weight, is_near } in candidates {
             let group = groups.entry(weight).or_default();
             if is_near { &mut group.near } else { &mut group.far }.push(replica);
@@ -91,7 +92,8 @@ impl Balancer {
     }
 
     fn pick_among(&self, random: &mut SmallRng, now: Instant, admits: Filter<'_>) -> Option<&Arc<Replica>> {
-        let (mut total, mut chosen) = (0.0, None);
+        let mut total = 0.0;
+        let mut chosen = None;
         for (share, group) in &self.groups {
             let Some(replica) = group.pick(random, now, admits) else { continue };
             // Each group replaces the choice so far with the chance that leaves all with their shares.
@@ -196,8 +198,10 @@ mod tests {
 
     #[test]
     fn services_and_replicas_share_the_traffic_by_weight() {
-        let ([old, canary, other, off], now) = ([1, 2, 3, 4].map(|port| replica(port, false)), Instant::now());
-        let (web, one) = (of(&[(&old, 9, true), (&canary, 1, false)]), |replica| of(&[(replica, 1, true)]));
+        let [old, canary, other, off] = [1, 2, 3, 4].map(|port| replica(port, false));
+        let now = Instant::now();
+        let web = of(&[(&old, 9, true), (&canary, 1, false)]);
+        let one = |replica| of(&[(replica, 1, true)]);
         let balancer = Balancer::weighted([(3, web), (50, of(&[])), (1, one(&other)), (0, one(&off))]);
         assert!((22..28).contains(&share(&balancer, &other, now)) && (6..9).contains(&share(&balancer, &canary, now)));
         assert_eq!(share(&balancer, &off, now), 0);
@@ -207,7 +211,8 @@ mod tests {
 
     #[test]
     fn busy_slow_and_tried_replicas_are_avoided_but_not_at_any_price() {
-        let ([one, other], now) = ([1, 2].map(|port| replica(port, false)), Instant::now());
+        let [one, other] = [1, 2].map(|port| replica(port, false));
+        let now = Instant::now();
         let balancer = of(&[(&one, 1, true), (&other, 1, true)]);
         assert!((45..55).contains(&share(&balancer, &one, now)));
         let busy = balancer.pick(&[other.address], now).unwrap();
@@ -220,7 +225,8 @@ mod tests {
 
     #[test]
     fn at_most_half_of_the_replicas_are_ejected_and_they_are_readmitted() {
-        let (all, now) = ([1, 2, 3, 4].map(|port| replica(port, false)), Instant::now());
+        let all = [1, 2, 3, 4].map(|port| replica(port, false));
+        let now = Instant::now();
         let balancer = of(&all.each_ref().map(|replica| (replica, 1, true)));
         all.iter().for_each(|replica| (0..5).for_each(|_| balancer.add_failure(replica, MS, now)));
         assert_eq!(all.each_ref().map(|replica| share(&balancer, replica, now) > 0), [false, false, true, true]);
@@ -230,7 +236,8 @@ mod tests {
 
     #[test]
     fn requests_stay_in_their_zone_until_it_slows_down() {
-        let ([near, far], now) = ([1, 2].map(|port| replica(port, false)), Instant::now());
+        let [near, far] = [1, 2].map(|port| replica(port, false));
+        let now = Instant::now();
         let balancer = of(&[(&near, 1, true), (&far, 1, false)]);
         let answer = |latency| (0..100).for_each(|_| near.record.lock().add_success(latency, now));
         answer(10 * MS);
@@ -244,7 +251,8 @@ mod tests {
 
     #[test]
     fn requests_stay_on_a_preferred_node_until_it_is_busy() {
-        let (own, now) = (replica(1, false), Instant::now());
+        let own = replica(1, false);
+        let now = Instant::now();
         let other = Arc::new(Replica::new(([127, 0, 0, 2], 1).into(), None, false));
         let preferring = |node| {
             let all =
@@ -260,7 +268,9 @@ mod tests {
 
     #[test]
     fn a_new_replica_rises_to_its_share() {
-        let (old, new, now) = (replica(1, false), replica(2, true), Instant::now());
+        let old = replica(1, false);
+        let new = replica(2, true);
+        let now = Instant::now();
         let balancer = of(&[(&old, 1, true), (&new, 1, true)]);
         let [first, half, whole] = [0, 7_500, 15_000].map(|age| share(&balancer, &new, now + age * MS));
         assert!((3..8).contains(&first) && (20..30).contains(&half) && (45..55).contains(&whole));

@@ -97,7 +97,8 @@ fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
     if let Some(saved) = saved.filter(|saved| names.iter().all(|name| saved.names.contains(name))) {
         return Some(saved.key);
     }
-    let (key, mut parameters) = (KeyPair::generate().ok()?, CertificateParams::new(names).ok()?);
+    let key = KeyPair::generate().ok()?;
+    let mut parameters = CertificateParams::new(names).ok()?;
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, "Icefield gateway (self-signed)");
     let pem = parameters.self_signed(&key).ok()?.pem() + &key.serialize_pem();
@@ -110,7 +111,8 @@ fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
 
 /// Returns the certificate that answers a challenge of TLS-ALPN-01.
 fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
-    let (key, mut parameters) = (KeyPair::generate().ok()?, CertificateParams::new([host.to_owned()]).ok()?);
+    let key = KeyPair::generate().ok()?;
+    let mut parameters = CertificateParams::new([host.to_owned()]).ok()?;
     parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
     let chain = vec![parameters.self_signed(&key).ok()?.der().clone()];
     let signer = ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into())).ok()?;
@@ -131,7 +133,8 @@ struct Resolver(CurrentTable);
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (table, host) = (self.0.get(), hello.server_name().unwrap_or_default());
+        let table = self.0.get();
+        let host = hello.server_name().unwrap_or_default();
         let certificates = &table.certificates;
         if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_PROTOCOL])) {
             return certificates.tls_challenges.get(host).cloned();
@@ -155,14 +158,17 @@ mod tests {
     use super::*;
 
     fn pem(name: &str, until: i32) -> (String, String) {
-        let (key, mut parameters) = (KeyPair::generate().unwrap(), CertificateParams::new([name.to_owned()]).unwrap());
+        let key = KeyPair::generate().unwrap();
+        let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(until, 1, 1);
         (parameters.self_signed(&key).unwrap().pem(), key.serialize_pem())
     }
 
     #[test]
     fn a_valid_certificate_beats_an_expired_one_and_a_broken_one_is_left_out() {
-        let (expired, wildcard, other) = (pem("www.a.org", 2001), pem("*.a.org", 2999), pem("b.org", 2999));
+        let expired = pem("www.a.org", 2001);
+        let wildcard = pem("*.a.org", 2999);
+        let other = pem("b.org", 2999);
         let mut all = Certificates::default();
         for (certificate, key) in [&expired, &wildcard, &(other.0, expired.1.clone()), &("noise".into(), String::new())]
         {

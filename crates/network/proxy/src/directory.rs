@@ -80,7 +80,8 @@ impl Directory {
     /// Returns the healthy replicas of a backend, each with its index.
     pub(crate) fn candidates(&mut self, backend: &Backend, is_tunnelled: bool) -> Vec<(ReplicaIndex, Candidate)> {
         let endpoints = self.endpoints.get(&backend.service).cloned().unwrap_or_default();
-        let (tunnel, is_new) = (is_tunnelled.then_some(&backend.service), self.established.contains(&backend.service));
+        let tunnel = is_tunnelled.then_some(&backend.service);
+        let is_new = self.established.contains(&backend.service);
         let candidate = |endpoint: &Endpoint| {
             let replica = self.replica(&endpoint.address, *backend.port_of(&endpoint.ports)?, tunnel, is_new)?;
             let is_near = self.zone.is_some() && endpoint.zone == self.zone;

@@ -101,7 +101,8 @@ impl Follower {
                     tracing::info!("the routes or certificates have changed");
                 }
                 self.identities = Arc::new(Identities::of(&config));
-                (self.certificates, self.config) = (Arc::new(Certificates::of(&config)), config);
+                self.certificates = Arc::new(Certificates::of(&config));
+                self.config = config;
             }
             Err(error) => tracing::warn!("the routes stay as they are: {error}"),
         }
@@ -111,7 +112,8 @@ impl Follower {
         let mut services = self.config.gateway.services();
         services.extend(self.config.mesh.iter().flat_map(|mesh| mesh.targets.keys()));
         self.directory.begin(&self.files.endpoints, &services, self.config.zone.as_deref());
-        let (certificates, rates) = (Arc::clone(&self.certificates), Arc::clone(&self.rates));
+        let certificates = Arc::clone(&self.certificates);
+        let rates = Arc::clone(&self.rates);
         let mut table = Table::new(&self.config, certificates, rates, |backend| self.directory.balancer(backend));
         if let Some(mesh) = &self.config.mesh {
             table.mesh = MeshTable::new(mesh, Arc::clone(&self.identities), &mut self.directory);

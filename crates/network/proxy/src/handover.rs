@@ -48,7 +48,8 @@ pub(crate) fn send(channel: &OwnedFd, listeners: &[Listener]) -> io::Result<()> 
 pub(crate) fn receive(channel: impl AsFd) -> io::Result<Vec<Listener>> {
     let mut listeners = Vec::new();
     loop {
-        let (mut name, mut space) = ([0; 128], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+        let mut name = [0; 128];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let flags = RecvFlags::CMSG_CLOEXEC;
         let received =

@@ -62,7 +62,8 @@ impl Slots {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let (mut counts, client) = (self.counts.lock(), client_of(self.address));
+        let mut counts = self.counts.lock();
+        let client = client_of(self.address);
         counts.all -= 1;
         match counts.by_client.get_mut(&client) {
             Some(own @ 2..) => *own -= 1,
@@ -87,7 +88,8 @@ impl RateLimiter {
 
     /// Counts a request. Returns the time to wait if it is one too many.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
-        let (mut restored, key) = (self.restored.lock(), (route, client_of(address)));
+        let mut restored = self.restored.lock();
+        let key = (route, client_of(address));
         let known = restored.get(&key).copied();
         let window = limit.per.duration();
         let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);
@@ -129,7 +131,8 @@ mod tests {
 
     #[test]
     fn an_allowance_can_be_spent_at_once_and_comes_back_evenly() {
-        let (limiter, start) = (RateLimiter::default(), Instant::now());
+        let limiter = RateLimiter::default();
+        let start = Instant::now();
         let limit = RateLimit { requests: 4, per: Millis::new(1_000) };
         let count = |address: &str, after| {
             limiter.count(1, limit, address.parse().unwrap(), start + Duration::from_millis(after))

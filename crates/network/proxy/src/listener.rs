@@ -120,7 +120,8 @@ mod tests {
     /// Opens twenty connections, and returns how many of them each listener gets.
     fn shares<const N: usize>(listeners: [&TcpListener; N]) -> [usize; N] {
         let _open = [0; 20].map(|_| TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap());
-        let (mut shares, start) = ([0; N], std::time::Instant::now());
+        let mut shares = [0; N];
+        let start = std::time::Instant::now();
         while shares.iter().sum::<usize>() < 20 && start.elapsed().as_secs() < 30 {
             for (share, listener) in shares.iter_mut().zip(listeners) {
                 *share += usize::from(listener.accept().is_ok());

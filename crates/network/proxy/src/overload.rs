@@ -47,7 +47,8 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
         if std::mem::replace(&mut before, used) >= used || used < limit.get() / 3 * 2 {
             continue;
         }
-        let (trusted, mut held) = (&proxy.table().gateway.trusted_proxies, HashMap::new());
+        let trusted = &proxy.table().gateway.trusted_proxies;
+        let mut held = HashMap::new();
         for (client, unread, _) in
             tasks.iter().filter(|(client, ..)| !trusted.iter().any(|range| range.contains(client)))
         {
@@ -67,7 +68,8 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
 /// Returns the clients that hold most, until they hold a third of all together; none if all hold less than `harmless`.
 fn greediest(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
     let all = held.values().sum::<u64>();
-    let (mut clients, mut left) = (Vec::from_iter(held), if all < harmless { 0 } else { all.div_ceil(3) });
+    let mut clients = Vec::from_iter(held);
+    let mut left = if all < harmless { 0 } else { all.div_ceil(3) };
     clients.sort_unstable_by_key(|(_, units)| std::cmp::Reverse(*units));
     let mut is_needed = |units| {
         let was_left = left > 0;

@@ -73,7 +73,8 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(100);
         far.write_all(b"refused").await.unwrap();
         drop(far);
-        let (mut near, mut read) = (ReadToEnd::new(near), Vec::new());
+        let mut near = ReadToEnd::new(near);
+        let mut read = Vec::new();
         near.write_all(b"an upload").await.unwrap();
         assert_eq!(near.read_to_end(&mut read).await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
         assert_eq!(read, b"refused");

@@ -70,11 +70,13 @@ impl Record {
     }
 
     pub(crate) fn add_success(&mut self, latency: Duration, now: Instant) {
-        let (latency, pause) = (latency.as_secs_f32(), now.saturating_duration_since(self.measured).as_secs_f32());
+        let latency = latency.as_secs_f32();
+        let pause = now.saturating_duration_since(self.measured).as_secs_f32();
         let (recent, usual) = self.averages.unwrap_or((latency, latency));
         let recent = recent + (latency - recent) / 16.0;
         self.averages = Some((recent, recent.min(usual + (recent - usual) * (pause / HABIT).min(1.0))));
-        (self.failures, self.next_ejection) = (0, EJECTION.0);
+        self.failures = 0;
+        self.next_ejection = EJECTION.0;
         self.add_latency(latency, now);
     }
 

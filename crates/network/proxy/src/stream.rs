@@ -29,7 +29,9 @@ pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: Tcp
     let Some((load, mut replica)) = connect(&proxy, &port, slot.address).await else { return };
     let bytes = tokio::io::copy_bidirectional(&mut client, &mut replica).await.map_or(0, |(_, down)| down);
     if proxy.table().gateway.access_log {
-        let (client, to, time) = (slot.address, load.0.address, start.elapsed().as_millis());
+        let client = slot.address;
+        let to = load.0.address;
+        let time = start.elapsed().as_millis();
         proxy.log.add(format_args!("client={client} port={port} bytes={bytes} ms={time} to={to}"));
     }
 }
@@ -104,7 +106,8 @@ pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket)
 fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
     let table = proxy.table();
     let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
-    let (slot, load) = (proxy.sessions.take(client, &table.gateway)?, balancer.pick(&[], Instant::now())?);
+    let slot = proxy.sessions.take(client, &table.gateway)?;
+    let load = balancer.pick(&[], Instant::now())?;
     let any: IpAddr =
         if load.0.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
@@ -126,7 +129,8 @@ async fn answer(
         let mut replicas = balancer.replicas();
         rules.admit(client.ip().to_canonical()) && replicas.any(|replica| replica.address == session.load.0.address)
     };
-    let (mut looks, mut heard) = (tokio::time::interval(Duration::from_secs(1)), Instant::now());
+    let mut looks = tokio::time::interval(Duration::from_secs(1));
+    let mut heard = Instant::now();
     loop {
         let goes_on = tokio::select! {
             ready = session.socket.ready(Interest::READABLE | Interest::ERROR) => {

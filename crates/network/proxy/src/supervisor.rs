@@ -78,7 +78,8 @@ pub fn supervise(
 
 impl Supervisor {
     async fn run(mut self, files: &ProxyFiles) -> io::Result<()> {
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         let mut replace = signal(SignalKind::user_defined2())?;
         let mut stamp = FileStamp::of(&files.config);
         let first = read_config(&files.config)?;

@@ -118,7 +118,8 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
 }
 
 async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let mut accepting = JoinSet::new();
     let is_mesh = listeners.iter().any(|listener| listener.name == Mesh::NAME);
     let following = is_mesh.then(|| mesh::follow_table(Arc::clone(proxy)));
@@ -200,7 +201,8 @@ pub(crate) fn spawn_connection(
         Mesh::NAME => proxy.strangers.take(peer, &Gateway { connections: STRANGERS, ..Gateway::default() }),
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
-    let (own, client) = (Arc::clone(&proxy), (peer, Arc::clone(&slot.unread)));
+    let own = Arc::clone(&proxy);
+    let client = (peer, Arc::clone(&slot.unread));
     Some(match &**port {
         Mesh::NAME => tokio::spawn(mesh::serve_inbound(proxy, socket, slot)),
         Gateway::HTTP => own.spawn_for(client, http::serve_plain(proxy, socket, slot, Role::Gateway)),

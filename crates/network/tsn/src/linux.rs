@@ -33,7 +33,8 @@ impl Schedule {
             setup.shape(port, &own);
         }
         for flow in &self.flows {
-            let (first, last) = (&flow.hops[0].from, &flow.hops[flow.hops.len() - 1].to);
+            let first = &flow.hops[0].from;
+            let last = &flow.hops[flow.hops.len() - 1].to;
             for (end, port) in [first, last].into_iter().enumerate().filter(|(_, port)| port.owner == *node) {
                 setup.add_vlan(flow, &port.port, end);
             }
@@ -45,7 +46,8 @@ impl Schedule {
 impl NodeSetup {
     /// Gives the flows of a port the first queues, which on many interfaces are the only ones with launch times.
     fn shape(&mut self, port: &PortSchedule, flows: &[&ScheduledFlow]) {
-        let (device, link) = (&port.from.port, &port.link);
+        let device = &port.from.port;
+        let link = &port.link;
         let class = |priority: u8| TOP_PRIORITY - priority;
         let others = flows.iter().map(|flow| class(flow.priority) + 1).max().unwrap_or(0);
         let map: Vec<String> = (0..16_u8).map(|priority| (15 - priority).min(others).to_string()).collect();
@@ -84,7 +86,8 @@ impl NodeSetup {
     /// Adds the interface of a flow at its sender (`end` 0) or its receiver (1).
     fn add_vlan(&mut self, flow: &ScheduledFlow, device: &str, end: usize) {
         let ScheduledFlow { vlan, priority, .. } = flow;
-        let (name, own) = (format!("flow{vlan}"), priority + KERNEL_PRIORITIES);
+        let name = format!("flow{vlan}");
+        let own = priority + KERNEL_PRIORITIES;
         // A frame that is longer than its window would block its queue for ever. IPv4 needs 68 bytes.
         let mtu = (flow.declared.bytes + 28).max(68);
         let up = format!("ip link set {device} up");

@@ -136,11 +136,13 @@ fn scheduled(topology: &Topology<'_>, at: usize, path: &Path, place: Option<usiz
     let needs_launch = place.is_some() && link.shaper == Shaper::LaunchTime;
     let delay = Nanos::new(link.time_of(PeriodicFlow::MAX_BYTES));
     if needs_launch && settings.best_effort && delay > settings.jitter {
-        let (flow, link) = (flows[at].name.clone(), topology.ends(first.port));
+        let flow = flows[at].name.clone();
+        let link = topology.ends(first.port);
         return Part::Flow(at).refuse(Reason::Blocked { flow, delay, link });
     }
     let hop = |window: &Window| {
-        let ([from, to], opens) = (topology.ends(window.port), path.opening(window));
+        let [from, to] = topology.ends(window.port);
+        let opens = path.opening(window);
         Hop { from, to, opens: Nanos::new(opens), closes: Nanos::new(opens + window.length) }
     };
     let subnet = u32::from(settings.subnet.network()) + 4 * at as u32;
@@ -162,7 +164,8 @@ fn gate_list<'a>(
     port: Egress,
     flows: impl Iterator<Item = &'a ScheduledFlow> + Clone,
 ) -> PortSchedule {
-    let ([from, to], link) = (topology.ends(port), topology.link(port));
+    let [from, to] = topology.ends(port);
+    let link = topology.link(port);
     let cycle = flows.clone().map(|flow| flow.declared.every.get()).fold(1, lcm);
     let mut windows = Vec::new();
     for flow in flows {

@@ -48,7 +48,10 @@ impl Path {
     /// Lays out the windows of a route, at the earliest offset.
     fn new(topology: &Topology<'_>, flow: &PeriodicFlow, route: &[Egress]) -> Self {
         let settings = &topology.network.settings;
-        let (mut windows, mut reached, mut offset, mut end) = (Vec::new(), 0, 0, 0);
+        let mut windows = Vec::new();
+        let mut reached = 0;
+        let mut offset = 0;
+        let mut end = 0;
         for &port in route {
             let link = topology.link(port);
             // The sender's own gate goes by the sender's clock. The errors do not add up, because no frame waits.
@@ -114,7 +117,8 @@ pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Refusal> {
     let mut order: Vec<usize> = (0..flows.len()).collect();
     // Short periods and long paths have the fewest choices.
     order.sort_by_key(|at| (flows[*at].every, Reverse(search.fastest[*at].latency)));
-    let (mut first_refusal, mut start) = (None, 0);
+    let mut first_refusal = None;
+    let mut start = 0;
     loop {
         start += 1;
         search.timelines = vec![Timeline::default(); topology.ports()];
@@ -136,7 +140,8 @@ pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Refusal> {
 impl Search<'_> {
     /// Returns the fastest path of a flow, and refuses a flow that does not even fit an empty network.
     fn fastest_path(&mut self, at: usize) -> Result<Path, Refusal> {
-        let (topology, flow) = (self.topology, &self.flows[at]);
+        let topology = self.topology;
+        let flow = &self.flows[at];
         let time = |port| topology.hop_time(port, flow.bytes);
         let route = topology.route(flow, |port| Some(time(port))).unwrap_or_default();
         self.steps += topology.ports() as u64;
@@ -146,9 +151,11 @@ impl Search<'_> {
         if route.len() > MAX_HOPS {
             return Part::Flow(at).refuse(Reason::OutOfRange { setting: "a route", range: "at most 64 links long" });
         }
-        let (path, name) = (Path::new(topology, flow, &route), flow.name.clone());
+        let path = Path::new(topology, flow, &route);
+        let name = flow.name.clone();
         if path.latency > flow.deadline.get() {
-            let (needs, link) = (Nanos::new(path.latency), topology.ends(*slowest));
+            let needs = Nanos::new(path.latency);
+            let link = topology.ends(*slowest);
             return Part::Flow(at).refuse(Reason::TooSlow { flow: name, needs, link });
         }
         if path.latest.is_none() {
@@ -164,7 +171,8 @@ impl Search<'_> {
 
     /// Finds windows for a flow, and reserves them.
     fn place(&mut self, at: usize) -> Option<Path> {
-        let (topology, flow) = (self.topology, &self.flows[at]);
+        let topology = self.topology;
+        let flow = &self.flows[at];
         let fastest = self.fastest[at].clone();
         let mut busiest: Vec<Egress> = fastest.windows.iter().map(|window| window.port).collect();
         busiest.sort_by_key(|port| Reverse(self.timelines[*port].load));
@@ -203,7 +211,8 @@ impl Search<'_> {
                 break;
             }
             while let Some(wait) = self.wait_for(window, path.opening(window), flow.every.get()) {
-                (path.offset, free) = (path.offset + wait, 0);
+                path.offset += wait;
+                free = 0;
                 if path.offset > latest || self.steps > STEPS {
                     return None;
                 }
@@ -226,7 +235,8 @@ impl Search<'_> {
         let blame = |at: usize, reason| Refusal { part: Part::Flow(at), reason: Box::new(reason) };
         let name = |at: usize| self.flows[at].name.clone();
         let own = &self.fastest[at].windows;
-        let (period, cycle) = (self.flows[at].every.get(), self.topology.cycle);
+        let period = self.flows[at].every.get();
+        let cycle = self.topology.cycle;
         let load = |window: &&Window| self.timelines[window.port].load + cycle / period * window.length;
         let Some(fullest) = own.iter().max_by_key(load).filter(|_| self.steps <= STEPS) else {
             return blame(at, Reason::TooLarge(name(at)));
@@ -237,7 +247,8 @@ impl Search<'_> {
                 .enumerate()
                 .flat_map(|(other, path)| path.iter().flat_map(|path| &path.windows).map(move |window| (other, window)))
         };
-        let (link, percent) = (self.topology.ends(fullest.port), (load(&fullest) * 100).div_ceil(cycle));
+        let link = self.topology.ends(fullest.port);
+        let percent = (load(&fullest) * 100).div_ceil(cycle);
         // Of the flows that share the link, the one declared last was most likely added last.
         let last =
             placed().filter(|(_, window)| window.port == fullest.port).map(|(other, _)| other).fold(at, usize::max);
@@ -252,7 +263,9 @@ impl Search<'_> {
                 .is_some_and(|own| own + window.length > gcd(period, self.flows[*other].every.get()))
         };
         if let Some((other, window)) = placed().find(meets) {
-            let (first, last, link) = (at.min(other), at.max(other), self.topology.ends(window.port));
+            let first = at.min(other);
+            let last = at.max(other);
+            let link = self.topology.ends(window.port);
             return blame(last, Reason::Incompatible { flow: name(last), other: name(first), link });
         }
         blame(last, Reason::NotFound { flow: name(last), link, percent })

@@ -145,7 +145,8 @@ impl<'a> Topology<'a> {
         let Network { settings, flows, .. } = self.network;
         let addresses = u32::from(settings.subnet.hostmask()) as usize + 1;
         let room = (LAST_VLAN + 1 - usize::from(settings.first_vlan)).min(addresses / 4);
-        let (mut names, mut shortest) = (BTreeSet::new(), SECOND);
+        let mut names = BTreeSet::new();
+        let mut shortest = SECOND;
         for (at, PeriodicFlow { name, source, to, every, bytes, deadline }) in flows.iter().enumerate() {
             let part = Part::Flow(at);
             check(
@@ -168,7 +169,8 @@ impl<'a> Topology<'a> {
             if at >= room {
                 return part.refuse(Reason::TooManyFlows(name.clone()));
             }
-            (self.cycle, shortest) = (lcm(self.cycle, every.get()), shortest.min(every.get()));
+            self.cycle = lcm(self.cycle, every.get());
+            shortest = shortest.min(every.get());
             if self.cycle > SECOND.min(shortest * MAX_PERIODS) {
                 return part.refuse(Reason::LongCycle(name.clone()));
             }
@@ -203,7 +205,8 @@ impl<'a> Topology<'a> {
 
     /// Returns the ports of a flow's cheapest route, by Dijkstra's algorithm. `cost` is `None` for ports that may not be used.
     pub(crate) fn route(&self, flow: &PeriodicFlow, cost: impl Fn(Egress) -> Option<u64>) -> Option<Vec<Egress>> {
-        let (source, target) = (*self.by_name.get(&flow.source)?, *self.by_name.get(&flow.to)?);
+        let source = *self.by_name.get(&flow.source)?;
+        let target = *self.by_name.get(&flow.to)?;
         let mut reached_by: Vec<Option<Egress>> = vec![None; self.vertices.len()];
         let mut queue = BinaryHeap::new();
         let leaving = |vertex: usize, so_far: u64| {

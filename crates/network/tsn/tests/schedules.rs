@@ -58,7 +58,10 @@ fn schedule(network: &Network) -> Result<Schedule, Reason> {
 
 /// Returns true if only `priority` may be sent from `start` to `end`.
 fn is_open(port: &PortSchedule, priority: u8, start: u64, end: u64) -> bool {
-    let (start, end, mut at) = (start % port.cycle.get(), start % port.cycle.get() + end - start, 0);
+    let length = end - start;
+    let start = start % port.cycle.get();
+    let end = start + length;
+    let mut at = 0;
     port.gates.iter().any(|gate| {
         at += gate.length.get();
         gate.priority == Some(priority) && at - gate.length.get() <= start && end <= at
@@ -67,21 +70,25 @@ fn is_open(port: &PortSchedule, priority: u8, start: u64, end: u64) -> bool {
 
 /// Follows the earliest and the latest frame of each flow through every period of `cycle`.
 fn check(network: &Network, schedule: &Schedule, cycle: u64) {
-    let (jitter, precision) = (network.settings.jitter.get(), network.settings.precision.get());
+    let jitter = network.settings.jitter.get();
+    let precision = network.settings.precision.get();
     let mut taken = Vec::new();
     for flow in &schedule.flows {
         let wire = u64::from(flow.declared.bytes + 70).max(84) * 8;
-        let (mut at, mut time) = (&flow.declared.source, flow.hops[0].opens.get());
+        let mut at = &flow.declared.source;
+        let mut time = flow.hops[0].opens.get();
         for (number, hop) in flow.hops.iter().enumerate() {
             let port = schedule.ports.iter().find(|port| port.from == hop.from).unwrap();
             assert!(hop.from.owner == *at && port.link.ends.contains(&hop.from) && port.link.ends.contains(&hop.to));
             let error = if number == 0 { 0 } else { precision };
             for period in (0..cycle).step_by(flow.declared.every.get() as usize) {
-                let (start, end) = (period + time - error, period + time + jitter + wire + error);
+                let start = period + time - error;
+                let end = period + time + jitter + wire + error;
                 assert!(is_open(port, flow.priority, start, end), "{flow:?} at {start} in {port:?}");
                 taken.push((&hop.from, start, end));
             }
-            (at, time) = (&hop.to.owner, time + wire + 500 + 2_000);
+            at = &hop.to.owner;
+            time += wire + 500 + 2_000;
         }
         let latency = time - 2_000 + jitter - flow.hops[0].opens.get();
         assert!(*at == flow.declared.to && latency == flow.latency.get() && flow.latency <= flow.declared.deadline);
@@ -122,7 +129,8 @@ fn a_thousand_flows_fit_on_twenty_switches() {
     let flows =
         (0..1_000).map(|at| (at % 20, (at + 1 + at / 20 % 19) % 20, [4_000, 8_000][at % 2], 100 + at as u32 % 400));
     let mut network = with_flows(ring(20, true), flows);
-    (network.settings.jitter, network.settings.best_effort) = (micros(2), false);
+    network.settings.jitter = micros(2);
+    network.settings.best_effort = false;
     check(&network, &schedule(&network).unwrap(), 8_000_000);
 }
 
@@ -144,7 +152,8 @@ fn refusals_name_the_link() {
     };
     let refusals = [
         refusal(&[(0, 2, 1_000, 200)], |network| {
-            (network.flows[0].deadline, network.links[3].megabits) = (micros(100), 10)
+            network.flows[0].deadline = micros(100);
+            network.links[3].megabits = 10
         }),
         refusal(&[(0, 2, 60, 200)], |network| network.settings.jitter = micros(35)),
         refusal(&[(0, 2, 1_000, 200), (1, 2, 1_000, 200)], |network| network.settings.jitter = micros(600)),

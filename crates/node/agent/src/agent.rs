@@ -81,7 +81,8 @@ impl Agent {
             let server = DnsServer::start(address, found.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
             tracing::info!(address = %server.address(), "DNS is answered");
-            (dns, discovery) = (Some(server), Some(found));
+            dns = Some(server);
+            discovery = Some(found);
         }
         let instance = format!("{}-{}", config.node, Revision::of(&data.to_string_lossy()).short());
         let systemd = match config.systemd.clone() {

@@ -63,7 +63,9 @@ pub(crate) async fn read(address: SocketAddr) -> io::Result<Reading> {
     socket.connect(address).await?;
     let mut session = Session { socket, sequence: 0 };
     let count = u32::from_be_bytes(field(&session.ask(COUNT_SOURCES, 0).await?, 0));
-    let (mut is_selected, mut is_reachable, mut has_falseticker) = (false, false, false);
+    let mut is_selected = false;
+    let mut is_reachable = false;
+    let mut has_falseticker = false;
     for index in 0..count.min(MAX_SOURCES) {
         let source = session.ask(SOURCE, index).await?;
         match u16::from_be_bytes(field(&source, 24)) {
@@ -124,7 +126,8 @@ fn float(bytes: [u8; 4]) -> f64 {
 }
 
 fn tracking(reply: &[u8; LONGEST]) -> Option<Tracking> {
-    let (reference, leap) = (field::<4>(reply, 0), u16::from_be_bytes(field(reply, 26)));
+    let reference = field::<4>(reply, 0);
+    let leap = u16::from_be_bytes(field(reply, 26));
     if leap > 2 || UNFOUNDED.contains(&reference) {
         return None;
     }

@@ -160,7 +160,8 @@ mod tests {
 
         /// Returns the grade after an update with an offset and a distance of `micros` each.
         fn grade(&mut self, micros: f64) -> String {
-            let (update, seconds) = ([self.seconds as u8; 12], micros / 1e6);
+            let update = [self.seconds as u8; 12];
+            let seconds = micros / 1e6;
             let tracking =
                 Tracking { offset: -seconds, distance: seconds, update, leap: self.leap, ..Tracking::default() };
             let report = self.take(Some(Reading { tracking: Some(tracking), has_source: true, has_conflict: false }));
@@ -208,7 +209,8 @@ mod tests {
     fn an_announced_leap_second_is_no_error() {
         let mut clock = Sample { leap: true, ..Sample::default() };
         clock.grade(100.0);
-        (clock.stepped, clock.leap) = (-1, false);
+        clock.stepped = -1;
+        clock.leap = false;
         assert_eq!(clock.grade(100.0), "500us");
     }
 

@@ -49,7 +49,9 @@ impl ClockMeter {
     pub async fn measure(&mut self) -> ClockReport {
         let reading = chrony::read(self.chrony).await.ok();
         let monotonic = || read(ClockId::Monotonic);
-        let (before, wall, after) = (monotonic(), read(ClockId::Realtime), monotonic());
+        let before = monotonic();
+        let wall = read(ClockId::Realtime);
+        let after = monotonic();
         self.estimator.update(reading, Moment { wall, monotonic: before, took: after.saturating_sub(before) })
     }
 }
@@ -96,7 +98,9 @@ async fn measure(
     reports: watch::Sender<Option<ClockReport>>,
 ) {
     let mut meter = ClockMeter::new(config.chrony);
-    let (mut segment, mut has_warned, mut pause) = (None, false, INTERVAL);
+    let mut segment = None;
+    let mut has_warned = false;
+    let mut pause = INTERVAL;
     loop {
         let as_of = coarse_monotonic();
         let mut report = meter.measure().await;

@@ -40,14 +40,16 @@ impl RateWatch {
         let anchors = self.anchors.filter(|[first, _]| first.server.clock == server.clock);
         let [mut first, mut next] = anchors.unwrap_or([now; 2]);
         if sent.saturating_sub(next.sent) >= WINDOW {
-            (first, next) = (next, now);
+            first = next;
+            next = now;
         }
         self.anchors = Some([first, next]);
         let shortest = sent.saturating_sub(first.received);
         if shortest < SHORTEST {
             return;
         }
-        let (longest, there) = (received.saturating_sub(first.sent), (server.now - first.server.now).duration());
+        let longest = received.saturating_sub(first.sent);
+        let there = (server.now - first.server.now).duration();
         let lowest = shortest.as_secs_f64() / (there.as_secs_f64() + TICK) - 1.0;
         let highest = longest.as_secs_f64() / (there.as_secs_f64() - TICK).max(TICK) - 1.0;
         if lowest > ALARM || highest < -ALARM {
@@ -79,7 +81,9 @@ mod tests {
 
     #[test]
     fn a_slow_clock_raises_the_alarm_long_before_leases_break_and_ends_it() {
-        let (mut watch, mut local, mut alarms) = (RateWatch::default(), 0.0, Vec::new());
+        let mut watch = RateWatch::default();
+        let mut local = 0.0;
+        let mut alarms = Vec::new();
         for second in 0..200 {
             local += if second < 100 { 0.993 } else { 1.0 };
             beat(&mut watch, second, local, [0.001, 0.001]);

@@ -67,12 +67,15 @@ async fn read(
     #[expect(deprecated, reason = "sound for an OwnedFd, which stays what it is; the replacement is unsafe")]
     let line = AsyncFd::with_interest(open(receiver)?, Interest::READABLE)?;
     let chrony = UnixDatagram::unbound()?;
-    let (mut sentences, mut bytes) = (SentenceReader::default(), [0; 1_024]);
-    let (mut deadline, mut doubted_since) = (Instant::now() + SILENCE, None);
+    let mut sentences = SentenceReader::default();
+    let mut bytes = [0; 1_024];
+    let mut deadline = Instant::now() + SILENCE;
+    let mut doubted_since = None;
     while Instant::now() < deadline {
         let reading = line.async_io(Interest::READABLE, |line| Ok(rustix::io::read(line, &mut bytes)?));
         let Ok(length) = timeout_at(deadline, reading).await else { break };
-        let (length, now) = (length?, wall());
+        let length = length?;
+        let now = wall();
         if length == 0 {
             return Err(io::Error::other("the line has hung up").into());
         }

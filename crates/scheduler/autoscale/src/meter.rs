@@ -99,7 +99,8 @@ impl Meter {
         ];
         let own = target.metrics.values().zip(&reading.metrics).enumerate();
         let own = own.map(|(at, (level, sum))| (Signal::Metric(at), per_replica(*sum, *level)));
-        let (mut most, mut is_complete) = (None::<(Signal, f32)>, true);
+        let mut most = None::<(Signal, f32)>;
+        let mut is_complete = true;
         for (signal, replicas) in parts.into_iter().flatten().chain(own) {
             match plausible(replicas) {
                 Some(replicas) if most.is_none_or(|(_, most)| replicas > most) => most = Some((signal, replicas)),

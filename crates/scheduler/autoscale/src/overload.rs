@@ -67,9 +67,12 @@ impl Load {
     /// Returns the moving average with this decay `rate`, and the moments of the errors with which it has predicted each next value.
     fn smoothed(day: &[f32], rate: f64) -> Self {
         let [mean_decay, error_decay] = [rate, ERROR_RATE].map(|rate| (-rate / day.len() as f64).exp());
-        let (mut load, mut mean_weight, mut error_weight) = (Self::default(), 0.0, 0.0);
+        let mut load = Self::default();
+        let mut mean_weight = 0.0;
+        let mut error_weight = 0.0;
         for cores in day {
-            (mean_weight, error_weight) = (mean_weight * mean_decay, error_weight * error_decay);
+            mean_weight *= mean_decay;
+            error_weight *= error_decay;
             if *cores >= 0.0 {
                 let error = f64::from(cores.min(MOST_CORES)) - load.mean;
                 // Nothing has predicted the first value.
@@ -92,7 +95,8 @@ impl Load {
 
     /// Returns the load of a node after the number of replicas with the load `each` has changed there.
     fn with(self, each: Self, (before, after): (usize, usize)) -> Self {
-        let (before, after) = (before as f64, after as f64);
+        let before = before as f64;
+        let after = after as f64;
         let more = |power: i32| after.powi(power) - before.powi(power);
         Self {
             mean: self.mean + more(1) * each.mean,
@@ -258,7 +262,8 @@ mod tests {
 
     #[test]
     fn rare_high_peaks_cost_more_than_even_swings_of_the_same_variance() {
-        let (even, peaked) = (between(0.1, 0.9), Load::after(&[0.3, 0.3, 1.3, 0.3, 0.3].repeat(58)));
+        let even = between(0.1, 0.9);
+        let peaked = Load::after(&[0.3, 0.3, 1.3, 0.3, 0.3].repeat(58));
         assert!((peaked.mean - even.mean).abs() < 0.02 && (peaked.variance / even.variance - 1.0).abs() < 0.1);
         assert!(peaked.cost(2.5) > 10.0 * even.cost(2.5));
     }
@@ -273,7 +278,8 @@ mod tests {
 
     #[test]
     fn the_same_mean_is_relieved_only_if_it_has_peaks() {
-        let (steady, peaked) = ([between(0.7, 0.7); 4], [between(0.2, 1.2); 4]);
+        let steady = [between(0.7, 0.7); 4];
+        let peaked = [between(0.2, 1.2); 4];
         assert_eq!(best(&steady, &[&[0, 1, 2, 3], &[]]), None);
         assert_eq!(best(&peaked, &[&[0, 1, 2, 3], &[]]), Some((0, 1)));
     }

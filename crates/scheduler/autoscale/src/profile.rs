@@ -27,7 +27,8 @@ impl Profile {
     /// Finds the profile of the last days of `trace`; `None` if it has fewer than two, large gaps, or days that are not alike.
     pub fn fit(trace: &Trace, auto: &Autoscale) -> Option<Self> {
         let day = seconds(auto.day);
-        let (count, days) = ((day / trace.step).min(PARTS) as usize, ((trace.end() - trace.start) / day).min(DAYS));
+        let count = (day / trace.step).min(PARTS) as usize;
+        let days = ((trace.end() - trace.start) / day).min(DAYS);
         if count < 4 || days < 2 {
             return None;
         }
@@ -37,7 +38,8 @@ impl Profile {
             let Some(since) = trace.time(at).checked_sub(origin) else { continue };
             if let Some((sum, values)) = sums.get_mut((u64::from(since) * count as u64 / u64::from(day)) as usize) {
                 // A lie must not outweigh all other days.
-                (*sum, *values) = (*sum + need.min(2.0 * auto.max as f32), *values + 1);
+                *sum += need.min(2.0 * auto.max as f32);
+                *values += 1;
             }
         }
         let mut known = sums.iter().filter(|(_, values)| *values > 0).map(|(sum, values)| sum / *values as f32);

@@ -24,8 +24,11 @@ pub struct Replayer<'a> {
 impl Replayer<'_> {
     /// Returns what a rule would have cost and lost.
     pub fn run(&self, rule: ScalingRule) -> RuleOutcome {
-        let (auto, day) = (&Autoscale { learn: true, ..self.auto.clone() }, seconds(self.auto.day));
-        let (mut scaler, mut lessons, mut due) = (Scaler::default(), Lessons::default(), 0);
+        let auto = &Autoscale { learn: true, ..self.auto.clone() };
+        let day = seconds(self.auto.day);
+        let mut scaler = Scaler::default();
+        let mut lessons = Lessons::default();
+        let mut due = 0;
         let mut is_due = |now: u32, pause: u32| (now >= due).then(|| due = now.saturating_add(pause)).is_some();
         let past = |now: u32| self.trace.between(now.saturating_sub(Lessons::DAYS * day), now);
         match rule {
@@ -88,10 +91,15 @@ impl Replayer<'_> {
         mut capacity: f64,
         mut decide: impl FnMut(Observation, f64) -> f64,
     ) -> RuleOutcome {
-        let (step, delay) = (self.trace.step, self.start.div_ceil(self.trace.step) as usize);
+        let step = self.trace.step;
+        let delay = self.start.div_ceil(self.trace.step) as usize;
         // The capacities of the last steps that are below all later ones. The first is what is ready.
         let mut lows = VecDeque::<(usize, f64)>::new();
-        let (mut steps, mut paid, mut demand, mut lost, mut changes) = (0.0, 0.0, 0.0, 0.0, 0);
+        let mut steps = 0.0;
+        let mut paid = 0.0;
+        let mut demand = 0.0;
+        let mut lost = 0.0;
+        let mut changes = 0;
         for (at, need) in self.trace.needs.iter().map(|need| Some(*need).filter(|need| need.is_finite())).enumerate() {
             while lows.back().is_some_and(|(_, low)| *low >= capacity) {
                 lows.pop_back();
@@ -102,8 +110,10 @@ impl Replayer<'_> {
             }
             if let Some(busy) = need.map(|need| self.busy(need)) {
                 let ready = lows.front().map_or(capacity, |(_, low)| *low);
-                (steps, paid, demand, lost) =
-                    (steps + 1.0, paid + capacity, demand + busy, lost + (busy - ready).max(0.0));
+                steps += 1.0;
+                paid += capacity;
+                demand += busy;
+                lost += (busy - ready).max(0.0);
             }
             let now = self.trace.time(at + 1);
             let next = decide(

@@ -132,7 +132,8 @@ impl Risks {
             score * level_of(member).map_or(1.0, |level| 1.2 + 0.2 * f32::from(level as u8))
         };
         scored.sort_by(|a, b| rank(b).total_cmp(&rank(a)));
-        let (mut risks, mut high) = (BTreeMap::new(), fleet.len().div_ceil(10));
+        let mut risks = BTreeMap::new();
+        let mut high = fleet.len().div_ceil(10);
         for (score, sign, member) in scored {
             let reaches = |level, from: f32| score >= if level_of(member) >= Some(level) { from * KEPT } else { from };
             let level = if high > 0 && reaches(RiskLevel::High, HIGH) { RiskLevel::High } else { RiskLevel::Raised };
@@ -155,7 +156,9 @@ mod tests {
         let names: Vec<(Name, String)> =
             (0..40).map(|at| (format!("n{at}").parse().unwrap(), (at / 4).to_string())).collect();
         let fleet: Vec<_> = names.iter().map(|(name, rack)| Member { name, rack: Some(rack), zone: None }).collect();
-        let (mut risks, mut known, mut levels) = (Risks::default(), BTreeMap::new(), Vec::new());
+        let mut risks = Risks::default();
+        let mut known = BTreeMap::new();
+        let mut levels = Vec::new();
         for minute in 0..hours * 60 {
             risks.note(&fleet, &signs(minute), minute * 60);
             known = risks.judge(&fleet, &known, minute * 60);

@@ -78,7 +78,8 @@ impl Scaler {
         let gap = self.measured.replace(now).and_then(|last| now.checked_sub(last));
         if gap.is_none_or(|gap| gap > step.saturating_mul(GAP + 1)) {
             // This is a new leader, the end of a silence, or a clock that has jumped. What was needed meanwhile is unknown.
-            (self.wishes, self.recent) = ([(now, replicas)].into(), [None; 2]);
+            self.wishes = [(now, replicas)].into();
+            self.recent = [None; 2];
             self.trust.forget_open();
         }
         let is_on_target = (need - replicas as f32).abs() <= TOLERANCE * replicas as f32;
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn a_run_of_bad_forecasts_ends_their_use_and_a_run_of_good_ones_restores_it() {
-        let (mut scaler, lessons) = (Scaler::default(), learned(5));
+        let mut scaler = Scaler::default();
+        let lessons = learned(5);
         let mut before_the_rush = |day: u32, need: fn(u32) -> f32| {
             run(&mut scaler, &lessons, 2, (day * 60..day * 60 + 60).map(|now| (now, need(now))))[28] > 2
         };

@@ -191,7 +191,8 @@ mod tests {
 
     #[test]
     fn the_margin_is_what_the_next_day_needed_within_bounds() {
-        let (nodes, first) = ([vec![0]], [shift(0)]);
+        let nodes = [vec![0]];
+        let first = [shift(0)];
         let margin = |factor: f32| {
             let next = [shift(3).iter().map(|cores| cores * factor).collect()];
             cpu_margin(FleetDay(&next).fullness(&nodes, &FleetDay(&first).shares(&nodes)))
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_nearly_empty_node_does_not_set_the_margin_of_a_fleet() {
-        let (nodes, day) = ([vec![0], vec![1]], [vec![11.0; 288], vec![0.05; 288]]);
+        let nodes = [vec![0], vec![1]];
+        let day = [vec![11.0; 288], vec![0.05; 288]];
         assert_eq!(cpu_margin(FleetDay(&day).fullness(&nodes, &[Some(10.0), Some(0.01)])), 1.1);
     }
 

@@ -37,10 +37,12 @@ impl Trust {
         while let Some(&(_, expected, highest)) = self.open.front().filter(|(until, ..)| *until <= now) {
             self.open.pop_front();
             let is_bad = expected > highest * 1.25 + 1.0;
-            (self.judged, self.too_high) = (self.judged.saturating_add(1), self.too_high.saturating_add(is_bad.into()));
+            self.judged = self.judged.saturating_add(1);
+            self.too_high = self.too_high.saturating_add(is_bad.into());
             self.run = if is_bad == self.is_lost { 0 } else { self.run + 1 };
             if self.run == RUN {
-                (self.is_lost, self.run) = (is_bad, 0);
+                self.is_lost = is_bad;
+                self.run = 0;
             }
         }
     }

@@ -32,7 +32,8 @@ impl Sampler for SpinAnnealing {
         let unit = model.typical_force() as f32;
         let mut best = signs.clone();
         // The energies are relative to that of the first setting.
-        let (mut energy, mut lowest) = (0.0, 0.0);
+        let mut energy = 0.0;
+        let mut lowest = 0.0;
         for sweep in 0..self.sweeps {
             if stop() {
                 return Vec::new();

@@ -73,9 +73,11 @@ struct FleetCost {
 
 pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result<IdleFleetFigures, Failure> {
     let folder = tempfile::tempdir()?;
-    let (file, probing) = (folder.path().join("icefield.star"), arguments.nodes / 10);
+    let file = folder.path().join("icefield.star");
+    let probing = arguments.nodes / 10;
     fs::write(&file, format!("PROBING, IDLE = {probing}, {}{FLEET}", arguments.nodes - probing))?;
-    let (binaries, mut costs) = ([arguments.before.clone(), binary(common)?], [Vec::new(), Vec::new()]);
+    let binaries = [arguments.before.clone(), binary(common)?];
+    let mut costs = [Vec::new(), Vec::new()];
     for run in 0..arguments.runs {
         // The builds take turns at being first, so that a machine that gets slower favours neither.
         for build in if run % 2 == 0 { [0, 1] } else { [1, 0] } {
@@ -109,12 +111,15 @@ fn cost(binary: &Path, file: &Path, time: Duration) -> Result<FleetCost, Failure
     };
     let groups = [pids("nodes", "idle"), pids("nodes", "probing"), pids("servers", "")];
     let look = || groups.iter().flatten().map(|pid| Usage::of(*pid)).collect::<Result<Vec<_>, _>>();
-    let (began, first) = (Instant::now(), look()?);
+    let began = Instant::now();
+    let first = look()?;
     sleep(time);
-    let (took, last) = (began.elapsed().as_secs_f64(), look()?);
+    let took = began.elapsed().as_secs_f64();
+    let last = look()?;
     let mut rates = last.iter().zip(&first).map(|(last, first)| last.since(first, took));
     let [idle, probing, servers] = groups.map(|group| rates.by_ref().take(group.len()).collect::<Vec<_>>());
-    let (idle, probing) = (UsageRate::mean(&idle), UsageRate::mean(&probing));
+    let idle = UsageRate::mean(&idle);
+    let probing = UsageRate::mean(&probing);
     let servers = servers.iter().map(|server| server.cpu_percent);
     Ok(FleetCost {
         idle_cpu: idle.cpu_percent,

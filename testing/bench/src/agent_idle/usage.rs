@@ -30,7 +30,8 @@ pub(super) struct UsageRate {
 
 impl Usage {
     pub(super) fn of(pid: u64) -> Result<Self, Failure> {
-        let (nanoseconds, mut switches) = (process_time(pid)?, 0);
+        let nanoseconds = process_time(pid)?;
+        let mut switches = 0;
         for task in fs::read_dir(format!("/proc/{pid}/task"))? {
             // A thread may have ended meanwhile.
             let status = fs::read_to_string(task?.path().join("status")).unwrap_or_default();
@@ -67,7 +68,9 @@ impl UsageRate {
 /// Returns the processor time of a process in nanoseconds. `/proc` has it only in hundredths of a second.
 #[expect(unsafe_code, reason = "rustix cannot read the clock of another process")]
 fn process_time(pid: u64) -> Result<u64, Failure> {
-    let (pid, mut clock, mut time) = (pid.try_into()?, 0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let pid = pid.try_into()?;
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: each call only writes to the variable that it is given.
     if unsafe { libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0 }
     {

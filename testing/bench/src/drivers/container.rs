@@ -77,12 +77,14 @@ pub(crate) fn measure(common: &Common, arguments: ContainerArguments) -> Result<
     node.grow(&service, 1, 1)?;
     let podman = Podman::of(&node)?;
     let image = podman.images()?.pop().ok_or("the agent has stored no image")?;
-    let (mut ours, mut plain) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut plain = Vec::new();
     for _ in 0..runs {
         ours.push(time_start(&node.replica(service.name, 0))?);
         plain.push(podman.time_start(&image)?);
     }
-    let (icefield_p50_ms, podman_p50_ms) = (median_ms(ours), median_ms(plain));
+    let icefield_p50_ms = median_ms(ours);
+    let podman_p50_ms = median_ms(plain);
     let overhead_ms = icefield_p50_ms - podman_p50_ms;
 
     node.grow(&service, containers, 20)?;
@@ -135,7 +137,8 @@ fn time_start(replica: &ReplicaFiles) -> Result<Duration, Failure> {
 
 /// Kills a container, waits until it runs again, and returns the time until its end was known.
 fn time_exit(replica: &ReplicaFiles) -> Result<Duration, Failure> {
-    let (before, pid) = (replica.decided(), replica.container()?);
+    let before = replica.decided();
+    let pid = replica.container()?;
     let next_run = || replica.decided().filter(|decided| Some(*decided) != before);
     let killed = now();
     kill(pid)?;

@@ -146,7 +146,8 @@ impl Wrapper {
 
     /// Restarts the node's only microVM. Returns the median milliseconds until QEMU starts and until the guest is ready.
     fn time_starts(&self, replica: &ReplicaFiles, runs: u32) -> Result<(f64, f64), Failure> {
-        let (mut until_executed, mut until_ready) = (Vec::new(), Vec::new());
+        let mut until_executed = Vec::new();
+        let mut until_ready = Vec::new();
         for _ in 0..runs {
             let (decided, ready) = replica.restart(self.latest()?.0)?;
             until_executed.push(self.latest()?.1.checked_sub(decided).ok_or("QEMU's start was not noted")?);

@@ -51,7 +51,8 @@ pub(crate) fn measure(
     FailoverArguments { cuts, stalls }: FailoverArguments,
 ) -> Result<Failover, Failure> {
     let fleet = start(common)?;
-    let (before, mut random) = (settled(&fleet)?, Random::new(1));
+    let before = settled(&fleet)?;
+    let mut random = Random::new(1);
     for _ in 0..stalls {
         let node = NODES[random.below(NODES.len())];
         fleet.stall(node, Duration::from_millis(100 + random.below(900) as u64))?;
@@ -59,7 +60,8 @@ pub(crate) fn measure(
     }
     let disturbed_by_stalls = before.difference(&settled(&fleet)?).count();
     let false_alarms = events(&fleet, "unreachable")? + events(&fleet, "lost")?;
-    let (mut times, mut disturbed_by_short_cuts) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut disturbed_by_short_cuts = 0;
     for run in 0..2 * cuts {
         let before = settled(&fleet)?;
         let node = before.iter().nth(run % before.len()).map(|(_, node, _)| node.clone()).ok_or("no replica runs")?;
@@ -85,7 +87,8 @@ pub(crate) fn measure(
 
 fn start(common: &Common) -> Result<Fleet, Failure> {
     let fleet = Fleet::start(&binary(common)?, &NODES)?;
-    let (program, file) = (fleet.path("shop"), fleet.path("icefield.star"));
+    let program = fleet.path("shop");
+    let file = fleet.path("icefield.star");
     std::fs::copy(std::env::current_exe()?, &program)?;
     let nodes: String = NODES.map(|node| format!("node(\"{node}\", cpu = 2, memory = \"1GiB\")\n")).concat();
     let service = format!(

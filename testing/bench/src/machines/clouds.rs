@@ -38,7 +38,8 @@ pub(super) struct CloudFigures {
 
 pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<CloudFigures, Failure> {
     let folder = tempfile::tempdir()?;
-    let (folder, binary) = (folder.path(), std::path::absolute(binary(common)?)?);
+    let folder = folder.path();
+    let binary = std::path::absolute(binary(common)?)?;
     fs::write(folder.join("icefield.star"), DECLARATION)?;
     let resource = json!({"resource": {"terraform_data": {"web": {"count": count, "input": "web-${count.index}"}}}});
     fs::write(folder.join("main.tf.json"), resource.to_string())?;
@@ -53,7 +54,9 @@ pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<C
             _ => Err(String::from_utf8_lossy(&output.stderr).into()),
         }
     };
-    let (mut files, mut plans, mut of_count) = (Vec::new(), Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut plans = Vec::new();
+    let mut of_count = Vec::new();
     for round in 0..ROUNDS {
         files.push(icefield(&["compile", "--target", "terraform", "--out", &format!("out-{round}")], count)?.0);
         plans.push(icefield(&["machine", "plan"], count)?.0);

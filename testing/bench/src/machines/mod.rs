@@ -71,12 +71,15 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     let out = tempfile::tempdir()?;
     let seeds = seeds::write(&cluster, out.path(), count)?;
     let boots = seeds::serve(&cluster, out.path(), count).await?;
-    let (client, mut times) = (cluster.client(), Vec::new());
+    let client = cluster.client();
+    let mut times = Vec::new();
     for number in (1..=arguments.joins).take(count as usize) {
-        let (name, began) = (format!("web-{number}"), Instant::now());
+        let name = format!("web-{number}");
+        let began = Instant::now();
         cluster.machine(&out.path().join(&name).join("seed.json"), number)?;
         // Long polls of the events cost the server less than the status of thousands of nodes would.
-        let (subject, mut after) = (format!("node {name}"), None);
+        let subject = format!("node {name}");
+        let mut after = None;
         loop {
             let events = client.events(after, Duration::from_secs(1)).await?.events;
             if events.iter().any(|event| event.subject == subject && event.message == "joined") {
@@ -116,7 +119,8 @@ fn declaration(count: u32, base: &str) -> String {
 /// Builds the pool's image twice with a stand-in for NixOS, and counts the calls of `nix build`.
 fn evaluations(common: &Common, project: &Path) -> Result<[usize; 2], Failure> {
     let home = tempfile::tempdir()?;
-    let (nix, log) = (home.path().join("nix-counted"), home.path().join("calls"));
+    let nix = home.path().join("nix-counted");
+    let log = home.path().join("calls");
     fs::write(&nix, format!("#!/bin/sh\necho \"$*\" >> '{}'\nexec nix \"$@\"\n", log.display()))?;
     fs::set_permissions(&nix, fs::Permissions::from_mode(0o755))?;
     let build = || -> Result<usize, Failure> {
@@ -153,7 +157,8 @@ fn boot(common: &Common, root: &Path) -> Result<[f64; 2], Failure> {
             .env_remove("ICEFIELD_SERVER");
         succeed(&mut command).map(|()| began.elapsed().as_secs_f64())
     };
-    let (image, boot) = (seconds(&["image", "build", "web"])?, seconds(&["machine", "create", "web"]));
+    let image = seconds(&["image", "build", "web"])?;
+    let boot = seconds(&["machine", "create", "web"]);
     seconds(&["machine", "destroy", "--all", "--yes"])?;
     Ok([image, boot?])
 }

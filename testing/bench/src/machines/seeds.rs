@@ -95,8 +95,10 @@ pub(super) async fn serve(cluster: &Secured, out: &Path, count: u32) -> Result<T
             .current_dir(&files),
     )?;
 
-    let (ids, sample): (Arc<[String]>, Arc<[String]>) = (ids.into(), vec!["seed".to_owned(); SAMPLE].into());
-    let (mut owns, mut peers) = (Vec::new(), Vec::new());
+    let ids: Arc<[String]> = ids.into();
+    let sample: Arc<[String]> = vec!["seed".to_owned(); SAMPLE].into();
+    let mut owns = Vec::new();
+    let mut peers = Vec::new();
     for _ in 0..ROUNDS {
         owns.push(boot_all(&own, &ids).await?);
         peers.extend(boot_all(&peer, &sample).await.ok());
@@ -114,9 +116,11 @@ async fn boot_all(address: &str, ids: &Arc<[String]>) -> Result<f64, Failure> {
     while boot(address, &ids[0]).await.is_err() && began.elapsed() < Duration::from_secs(10) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let (began, mut machines) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut machines = JoinSet::new();
     for first in 0..AT_ONCE {
-        let (address, ids) = (address.to_owned(), Arc::clone(ids));
+        let address = address.to_owned();
+        let ids = Arc::clone(ids);
         machines.spawn(async move {
             for id in ids.iter().skip(first).step_by(AT_ONCE) {
                 boot(&address, id).await?;

@@ -86,8 +86,9 @@ impl Large {
     /// Places everything `runs` times, then makes `changes` changes of each kind to the last placement. Returns `None`
     /// if `runs` is 0.
     pub(crate) fn measure(sizes: &Sizes, runs: u32, changes: u32) -> Option<Self> {
-        let (mut all_timings, mut violations, mut last): (Vec<Timings>, _, Option<TimedEngine>) =
-            (Vec::new(), Violations::default(), None);
+        let mut all_timings: Vec<Timings> = Vec::new();
+        let mut violations = Violations::default();
+        let mut last: Option<TimedEngine> = None;
         let mut unplaced = 0;
         let mut checking = Duration::ZERO;
         for _ in 0..runs {

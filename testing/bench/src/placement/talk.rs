@@ -72,10 +72,12 @@ pub(crate) fn measure_talk(arguments: &TalkArguments) -> TalkFigure {
     let mut silent = talking.clone();
     silent.services.values_mut().flatten().for_each(|demand| demand.rules.talks_to.clear());
     let place = |fleet| after(&Placement::default(), engine(fleet, &Placement::default()).solve().changes);
-    let (seed, steps) = (arguments.seed, Some(arguments.steps));
+    let seed = arguments.seed;
+    let steps = Some(arguments.steps);
     let effort = Effort { seed, threads: 1, steps, moves: None, stop: &|| false, spent: None };
     let improve = |start: &Placement| after(start, engine(&talking, start).improve(&effort, &mut |_| {}).changes);
-    let (blind, first) = (place(&silent), place(&talking));
+    let blind = place(&silent);
+    let first = place(&talking);
     let judge = |placement: &Placement| {
         let InitialFleet { hosts, services, quotas } = &talking;
         let case = Case { hosts, services, quotas, placement, unplaced: &[], cold: true };

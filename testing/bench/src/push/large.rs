@@ -32,7 +32,8 @@ pub(super) fn measure(user: &GitUser, url: &str, processes: [u32; 2], megabytes:
     }
     user.commit(usize::MAX, Duration::ZERO)?;
     let memory = || [proportional_mib(processes[0]), proportional_mib(processes[0]) + tree_mib(processes[1])];
-    let (before, is_done) = (memory(), AtomicBool::new(false));
+    let before = memory();
+    let is_done = AtomicBool::new(false);
     let (took, highest) = std::thread::scope(|scope| {
         let watching = scope.spawn(|| {
             let mut highest = before;

@@ -127,7 +127,8 @@ fn changes(user: &GitUser, icefield: &str, bare: &str, runs: usize) -> Result<([
 
 /// Sends ten folders that each have the next one ten times. The time of logging in is left out.
 fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStatistics), Failure> {
-    let (mut id, mut kind) = (user.git(&["hash-object", "-w", "--stdin"], b"x")?, "100644 blob");
+    let mut id = user.git(&["hash-object", "-w", "--stdin"], b"x")?;
+    let mut kind = "100644 blob";
     for _ in 0..10 {
         id =
             user.git(&["mktree"], (0..10).map(|name| format!("{kind} {id}\t{name}\n")).collect::<String>().as_bytes())?;
@@ -143,7 +144,8 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
         let mut ssh = Command::new("sh").args(["-c", &line]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (mut input, mut output) = ssh.stdin.take().zip(ssh.stdout.take()).ok_or("ssh has no pipes")?;
         let mut read_list = || -> Result<String, Failure> {
-            let (mut text, mut piece) = (String::new(), [0; 4_096]);
+            let mut text = String::new();
+            let mut piece = [0; 4_096];
             while !text.ends_with("\n0000") {
                 match output.read(&mut piece)? {
                     0 => return Err(format!("the endpoint has ended with {text:?}").into()),
@@ -167,7 +169,8 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
 
 async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<Crowd, Failure> {
     let work = |number: usize, user: &GitUser| -> Result<Vec<(String, Vec<String>)>, Failure> {
-        let (own, mut commits) = (format!("user{number}"), Vec::new());
+        let own = format!("user{number}");
+        let mut commits = Vec::new();
         for version in 0..3 {
             commits.insert(0, user.commit(version, Duration::ZERO)?);
             user.push(&[&format!("{endpoint}/{own}"), "main"])?;
@@ -186,7 +189,8 @@ async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<C
             .map(|thread| thread.join().unwrap_or_else(|_| Err("it has panicked".into())))
             .collect()
     });
-    let (seconds, mut out_of_order) = (start.elapsed().as_secs_f64(), 0);
+    let seconds = start.elapsed().as_secs_f64();
+    let mut out_of_order = 0;
     for (name, commits) in results.iter().flatten().flatten() {
         let releases = cluster.client().call(GetReleases, [name], &()).await?.releases;
         out_of_order += usize::from(
@@ -209,7 +213,8 @@ struct Sshd(Child);
 impl Sshd {
     fn start(home: &Path, address: &str, user: &GitUser) -> Result<Self, Failure> {
         let host = GitUser::create(home, "host")?.public_key();
-        let (host, key) = (host.trim_end_matches(".pub"), user.public_key());
+        let host = host.trim_end_matches(".pub");
+        let key = user.public_key();
         let settings = format!(
             "ListenAddress {address}\nHostKey {host}\nPidFile none\nStrictModes no\nAuthorizedKeysFile {key}\n"
         );

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use icefield_quantum::{Program, QasmFile, Settings, Task};
 use icefield_optimizer::Random;
+use icefield_quantum::{Program, QasmFile, Settings, Task};
 
 use crate::Failure;
 
@@ -33,7 +33,8 @@ fn rotate_all(text: &mut String, qubits: u32, random: &mut Random) {
 
 /// Returns ten layers, each of random rotations of all qubits and of CNOTs on random pairs.
 fn random(qubits: u32) -> String {
-    let (mut text, mut random) = (String::new(), Random::new(1));
+    let mut text = String::new();
+    let mut random = Random::new(1);
     for _ in 0..10 {
         rotate_all(&mut text, qubits, &mut random);
         let mut order: Vec<u32> = (0..qubits).collect();

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use icefield_ising::{Bifurcation, Control};
-use icefield_quantum::Qaoa;
 use icefield_optimizer::{
     Annealing, Effort, Even, Kind, Label, Moves, Node, Problem, Random, Replica, Resource, Service, Solver, Traffic,
     evaluate,
 };
+use icefield_quantum::Qaoa;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
@@ -112,7 +112,8 @@ impl LayoutCase {
     /// Runs a solver on this thread for some processor time. Returns the cost and the number of steps.
     fn solve_in(&self, solver: &dyn Solver, seed: u64, limit: Duration) -> Result<(i64, u64), Failure> {
         let now = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-        let (began, wall) = (now(), Instant::now());
+        let began = now();
+        let wall = Instant::now();
         let spent = || (now() - began).as_secs_f64() / limit.as_secs_f64();
         // The thread's clock needs a system call, which would slow down the solvers that ask most often. The wall clock
         // needs none, and is never behind it.
@@ -165,7 +166,8 @@ fn generate(replicas: usize, nodes: usize, seed: u64) -> LayoutCase {
         for _ in 0..service.min(2) {
             let callee = service - 1 - random.below(service.min(8));
             let cost = UNIT * (5 + random.below(46) as i64);
-            let (own, theirs) = (cost / size as i64, cost / sizes[callee]);
+            let own = cost / size as i64;
+            let theirs = cost / sizes[callee];
             rules.traffic.push(Traffic { service: callee as u32, label: BY_NODE, own, theirs });
             traffic += cost;
         }

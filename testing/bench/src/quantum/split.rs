@@ -71,7 +71,8 @@ pub(super) fn measure(qubits: u32, runs: u32) -> Result<Vec<SplitRun>, Failure> 
 }
 
 fn is_equal(a: &Outcome, b: &Outcome) -> bool {
-    let (a, b) = (&a.results, &b.results);
+    let a = &a.results;
+    let b = &b.results;
     let mut pairs = a.amplitudes.iter().zip(&b.amplitudes);
     a.counts == b.counts
         && a.amplitudes.len() == b.amplitudes.len()

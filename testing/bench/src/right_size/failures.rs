@@ -54,7 +54,8 @@ pub(super) fn measure(failures: u32) -> Result<FailureRuns, Failure> {
             &Scenario { announced, false_alarms, ..unannounced },
             [Reaction::Blind, Reaction::Avoid],
         )?;
-        let (blind, icefield) = (both[0], both[1]);
+        let blind = both[0];
+        let icefield = both[1];
         let fewer = 100.0 - 100.0 * icefield.interrupted as f64 / blind.interrupted.min(none.interrupted) as f64;
         Ok(FailureResults {
             announced,

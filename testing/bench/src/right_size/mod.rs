@@ -52,7 +52,8 @@ pub(crate) async fn measure(common: &Common, arguments: &RightSizeArguments) -> 
     let traces = arguments.traces.as_deref().map(traces::measure).transpose()?;
     let planetlab = arguments.traces.as_deref().map(planetlab::measure).transpose()?;
     let failures = arguments.failures.map(failures::measure).transpose()?;
-    let ((decide_ms, learn_ms), sizes_ms) = (speed()?, speed_of_sizes());
+    let (decide_ms, learn_ms) = speed()?;
+    let sizes_ms = speed_of_sizes();
     let rush = match &arguments.rush {
         Some(chart) => Some(rush::measure(common, chart).await?),
         None => None,
@@ -75,7 +76,8 @@ fn speed_of_sizes() -> f64 {
         (0..10_000).map(|service| (0..288).map(|at| 1.0 + ((service + at) as f32).sin()).collect()).collect();
     let nodes: Vec<Vec<usize>> =
         (0..1_000).map(|node| (0..30).map(|at| (node * 30 + at) % day.len()).collect()).collect();
-    let (began, day) = (Instant::now(), size::FleetDay(&day));
+    let began = Instant::now();
+    let day = size::FleetDay(&day);
     let margin = size::cpu_margin(day.fullness(&nodes, &day.shares(&nodes)));
     let loads: Vec<Load> = day.0.iter().map(|cores| Load::after(cores)).collect();
     let loaded = |(at, services): (usize, &Vec<usize>)| {
@@ -91,8 +93,8 @@ fn speed_of_sizes() -> f64 {
 }
 
 fn speed() -> Result<(f64, f64), Failure> {
-    let (auto, service) =
-        (Autoscale::new(2, 40), Service::new(2, Unit::new(Run::Mesh {}, "1".parse()?, Bytes::new(1))));
+    let auto = Autoscale::new(2, 40);
+    let service = Service::new(2, Unit::new(Run::Mesh {}, "1".parse()?, Bytes::new(1)));
     let need = |time: u32| 15.0 + 10.0 * (f64::from(time) / 86_400.0 * std::f64::consts::TAU).sin() as f32;
     let week = Trace { start: 0, step: 10, needs: (0..7 * 8_640).map(|at| need(at * 10)).collect() };
     let began = Instant::now();

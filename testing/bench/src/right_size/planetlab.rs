@@ -191,7 +191,8 @@ impl Pair {
     fn adapt(&self, margin: f32) -> Totals {
         let sizes = self.sizes(margin);
         let mut fleet = SizedFleet { nodes: spread(&sizes), wanted: sizes.clone(), granted: sizes };
-        let (mut overloaded, mut moves) = (0, 0);
+        let mut overloaded = 0;
+        let mut moves = 0;
         for time in 0..DAY {
             overloaded += self.overloaded(&fleet.nodes, time);
             if (time + 1) % PASS != 0 {
@@ -222,7 +223,8 @@ impl SizedFleet {
     }
 
     fn resize(&mut self, day: FleetDay<'_>, margin: f32) {
-        let (shares, recent) = (day.shares(&self.nodes), day.recent());
+        let shares = day.shares(&self.nodes);
+        let recent = day.recent();
         for (machine, wanted) in self.wanted.iter_mut().enumerate() {
             let with = |cpu| Size { cpu, memory: Bytes::new(1) };
             let proposed = size::proposed_cpu(shares[machine].unwrap_or(0.0), margin, recent[machine]);
@@ -261,8 +263,9 @@ impl SizedFleet {
 
 /// Puts each machine, the largest first, on the node that `choose` picks of the free room of all, or on a new one if it does not fit there.
 fn pack(sizes: &[u64], nodes: usize, choose: impl Fn(&[u64], u64) -> Option<usize>) -> Vec<Vec<usize>> {
-    let (mut room, mut machines, mut order) =
-        (vec![NODE; nodes], vec![Vec::new(); nodes], (0..sizes.len()).collect::<Vec<_>>());
+    let mut room = vec![NODE; nodes];
+    let mut machines = vec![Vec::new(); nodes];
+    let mut order = (0..sizes.len()).collect::<Vec<_>>();
     order.sort_by_key(|machine| std::cmp::Reverse(sizes[*machine]));
     for machine in order {
         let node = choose(&room, sizes[machine]).filter(|node| room[*node] >= sizes[machine]).unwrap_or(room.len());

@@ -70,7 +70,8 @@ fn column(series: &TimeSeries, name: &str) -> Vec<f32> {
 
 /// Adds the chart of one service, `top` units below the upper edge.
 fn draw(svg: &mut String, series: &TimeSeries, top: u32, title: &str) -> std::fmt::Result {
-    let (x, y) = (|at: usize| 50.0 + 730.0 * at as f32 / DAY as f32, |rate: f32| 180.0 - rate.min(120.0) * 1.25);
+    let x = |at: usize| 50.0 + 730.0 * at as f32 / DAY as f32;
+    let y = |rate: f32| 180.0 - rate.min(120.0) * 1.25;
     let steps = |name: &str, factor: f32| {
         let values = column(series, name).into_iter().enumerate();
         values.map(|(at, value)| format!("V{:.0}H{:.0}", y(value * factor), x(at + 1))).collect::<String>()

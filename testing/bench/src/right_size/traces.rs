@@ -49,8 +49,11 @@ pub(super) fn measure(folder: &Path) -> Result<Vec<TraceResults>, Failure> {
 }
 
 fn compare(traces: &BTreeMap<String, Vec<f32>>, between: &'static str, start: u32) -> TraceResults {
-    let (auto, percent) = (Autoscale::new(2, 100), |share: f64| (share * 1e6).round() / 1e4);
-    let (mut sums, mut lost, mut worse) = ([[0.0; 2]; ScalingRule::ALL.len()], BTreeMap::new(), Vec::new());
+    let auto = Autoscale::new(2, 100);
+    let percent = |share: f64| (share * 1e6).round() / 1e4;
+    let mut sums = [[0.0; 2]; ScalingRule::ALL.len()];
+    let mut lost = BTreeMap::new();
+    let mut worse = Vec::new();
     for (name, values) in traces {
         let slope = |pair: &[f32]| if between == "held" { 0.0 } else { (pair[1] - pair[0]) / f32::from(STEP.1) };
         let needs = values.windows(2).flat_map(|pair| (0..STEP.1).map(move |at| pair[0] + slope(pair) * f32::from(at)));
@@ -59,7 +62,8 @@ fn compare(traces: &BTreeMap<String, Vec<f32>>, between: &'static str, start: u3
             ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start, fixed: PEAK as u32 }.run(rule));
         for ([unused, paid], outcome) in sums.iter_mut().zip(&outcomes) {
             let capacity = outcome.replicas * trace.needs.len() as f64;
-            (*unused, *paid) = (*unused + outcome.unused * capacity, *paid + capacity);
+            *unused += outcome.unused * capacity;
+            *paid += capacity;
         }
         if outcomes[ScalingRule::Icefield as usize].lost > outcomes[ScalingRule::Hpa as usize].lost {
             worse.push(name.clone());

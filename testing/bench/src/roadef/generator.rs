@@ -28,7 +28,8 @@ impl Enlargement {
     /// Every copy of a process starts on a copy of the original's machine, and belongs to a copy of its service. Its needs
     /// vary at random. Each machine stays as full as it was, so a valid assignment stays valid, and as uneven.
     pub(super) fn apply(self, source: Instance, initial: Vec<u32>) -> Result<(Instance, Vec<u32>), String> {
-        let (density, fleets) = (usize::from(self.density), usize::from(self.fleets));
+        let density = usize::from(self.density);
+        let fleets = usize::from(self.fleets);
         let copies = density * fleets;
         if copies == 1 {
             return Ok((source, initial));
@@ -38,7 +39,9 @@ impl Enlargement {
             return Err("the generated instance would be too large; lower --density or --fleets".into());
         }
         let mut random = SmallRng::seed_from_u64(1);
-        let (mut services, mut processes, mut assignment) = (Vec::new(), Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        let mut processes = Vec::new();
+        let mut assignment = Vec::new();
         for copy in 0..copies {
             let first_service = services.len() as u32;
             let first_machine = (copy / density * source.machines.len()) as u32;

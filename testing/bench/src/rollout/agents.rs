@@ -72,7 +72,8 @@ impl RolloutAgent {
                 continue;
             };
             let mut machine = self.machine();
-            (machine.generation, machine.plan) = (generation.number, Some(generation.plan));
+            machine.generation = generation.number;
+            machine.plan = Some(generation.plan);
             drop(machine);
             self.news.notify_one();
         }
@@ -150,7 +151,8 @@ impl SimulatedNode {
             };
             let process = processes.entry(replica.clone()).or_insert_with(starts);
             if process.state == ReplicaState::Starting && process.since + WARM_UP <= now {
-                (process.state, process.since) = (ReplicaState::Healthy, process.since + WARM_UP);
+                process.state = ReplicaState::Healthy;
+                process.since += WARM_UP;
             }
         }
         let next = processes.values().filter_map(|process| match process.state {

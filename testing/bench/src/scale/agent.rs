@@ -103,7 +103,8 @@ impl Agent {
 
     /// Runs until it is aborted.
     pub(super) async fn run(self) {
-        let (mut cut, mut server) = (self.fleet.cut.subscribe(), self.number as usize);
+        let mut cut = self.fleet.cut.subscribe();
+        let mut server = self.number as usize;
         let mut lines: Vec<Option<Line>> = self.fleet.addresses.iter().map(|_| None).collect();
         loop {
             server %= lines.len();
@@ -186,7 +187,8 @@ impl Agent {
     async fn heartbeats(&self, line: &Line, is_answered: &watch::Sender<bool>) -> io::Result<Infallible> {
         let mut changed = self.changed.subscribe();
         loop {
-            let (number, sent) = (*changed.borrow_and_update(), Instant::now());
+            let number = *changed.borrow_and_update();
+            let sent = Instant::now();
             let (is_known, quiet, patience) = {
                 let mut memory = self.memory.lock();
                 (memory.reported == Some(number), std::mem::take(&mut memory.was_answered), memory.pace.patience())
@@ -344,7 +346,9 @@ impl Agent {
     }
 
     fn take(&self, generation: GenerationOutline) {
-        let (now, mut memory, mut counts) = (Instant::now(), self.memory.lock(), self.fleet.counts());
+        let now = Instant::now();
+        let mut memory = self.memory.lock();
+        let mut counts = self.fleet.counts();
         if generation.number <= memory.generation {
             return;
         }

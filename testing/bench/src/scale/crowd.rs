@@ -43,7 +43,8 @@ impl AgentProcesses {
     /// Starts the processes, and lets `nodes` machines join the pool `n`.
     pub(super) async fn join(servers: &SecureGroup, nodes: u32) -> Result<Self, Failure> {
         let token = JoinToken::generate(servers.token.authority())?;
-        let (pool, valid) = (Some(PoolLimit { name: Name::new("n")?, limit: nodes }), Millis::new(3_600_000));
+        let pool = Some(PoolLimit { name: Name::new("n")?, limit: nodes });
+        let valid = Millis::new(3_600_000);
         let request =
             JoinTokenRequest { id: token.id(), hash: token.hash(), role: JoinRole::Node, name: None, pool, valid };
         servers.client.create_join_token(&request).await?;
@@ -95,8 +96,9 @@ pub(super) async fn serve() -> Result<(), Failure> {
     use std::io::Write as _;
     let (sender, mut orders) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-    let (mut fleet, mut credentials, mut agents) =
-        (Arc::new(SimulatedFleet::new(Vec::new(), None)), Vec::new(), JoinSet::new());
+    let mut fleet = Arc::new(SimulatedFleet::new(Vec::new(), None));
+    let mut credentials = Vec::new();
+    let mut agents = JoinSet::new();
     while let Some(order) = orders.recv().await {
         match serde_json::from_str(&order)? {
             CrowdOrder::Join { addresses, token, nodes } => {
@@ -127,10 +129,13 @@ async fn enrol(
     const AT_ONCE: usize = 64;
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
     let client = Client::over(http, addresses.iter().map(|address| format!("https://{address}")));
-    let (mut bundle, mut credentials, mut requests) = (None, Vec::new(), JoinSet::new());
+    let mut bundle = None;
+    let mut credentials = Vec::new();
+    let mut requests = JoinSet::new();
     loop {
         for number in nodes.by_ref().take(AT_ONCE - requests.len()) {
-            let (key, client) = (KeyPair::generate()?, client.clone());
+            let key = KeyPair::generate()?;
+            let client = client.clone();
             let identity = Some(Identity::Node(Name::new(&format!("n-{number}"))?));
             let request = EnrolRequest { token: token.reveal(), request: key.request()?, identity, facts: None };
             requests.spawn(async move { (number, key, client.enrol(&request).await) });

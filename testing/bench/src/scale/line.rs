@@ -29,7 +29,8 @@ impl Line {
     /// from the crowd by that.
     pub(super) async fn open(address: &str, number: u32, tls: Option<Arc<ClientConfig>>) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Plain { address: address.into(), idle: Mutex::default() }) };
-        let (socket, server) = (TcpSocket::new_v4()?, address.parse::<SocketAddr>().map_err(io::Error::other)?);
+        let socket = TcpSocket::new_v4()?;
+        let server = address.parse::<SocketAddr>().map_err(io::Error::other)?;
         socket.bind((address_of(number), 0).into())?;
         let stream = socket.connect(server).await?;
         stream.set_nodelay(true)?;

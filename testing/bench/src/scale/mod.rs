@@ -113,13 +113,15 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     let mut run = ScaleRun::start(common, nodes).await?;
     let client = run.servers.client.clone().retry_for(PATIENCE);
     let apply = async |spec| apply(&client, spec).await;
-    let (all, placed) = (nodes as usize, replicas as usize);
+    let all = nodes as usize;
+    let placed = replicas as usize;
     let nothing = async || Ok(());
     let declared = spec(nodes, replicas)?;
     run.phase("place", CrowdOrder::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
     run.phase("roll out", CrowdOrder::Count, until_healthy(&client, &declared), |_| true).await?;
     tokio::time::sleep(CALM).await;
-    let (mut pids, (leader, _)) = (run.servers.pids(), run.servers.leader().await?);
+    let mut pids = run.servers.pids();
+    let (leader, _) = run.servers.leader().await?;
     pids.swap(0, leader);
     let rest = steady(&pids, Duration::from_secs(seconds)).await?;
     progress(&rest);
@@ -170,10 +172,13 @@ impl ScaleRun {
     ) -> Result<(), Failure> {
         let pids = [self.servers.pids(), self.crowd.pids()].concat();
         let cpu = || pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<_>, _>>();
-        let (term, cpu_before, began) = (self.servers.leader().await?.1, cpu()?, Instant::now());
+        let term = self.servers.leader().await?.1;
+        let cpu_before = cpu()?;
+        let began = Instant::now();
         let before = self.crowd.order(order).await?;
         work.await?;
-        let (mut nodes_lost, mut shown) = (0, Instant::now());
+        let mut nodes_lost = 0;
+        let mut shown = Instant::now();
         let after = loop {
             tokio::time::sleep(Duration::from_millis(250)).await;
             let counts = self.crowd.order(CrowdOrder::Count).await?;
@@ -295,7 +300,9 @@ fn with_daemon(mut spec: Spec) -> Result<Spec, Failure> {
 async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
     /// The services that are asked for at once.
     const AT_ONCE: usize = 16;
-    let (began, mut services, mut waits) = (Instant::now(), spec.services.keys().cloned(), JoinSet::new());
+    let began = Instant::now();
+    let mut services = spec.services.keys().cloned();
+    let mut waits = JoinSet::new();
     loop {
         for service in services.by_ref().take(AT_ONCE - waits.len()) {
             let client = client.clone();

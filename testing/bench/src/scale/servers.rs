@@ -26,7 +26,9 @@ pub(super) struct SecureGroup {
 impl SecureGroup {
     /// Starts the servers, and waits until all vote.
     pub(super) async fn start(common: &Common) -> Result<Self, Failure> {
-        let (binary, home, addresses) = (binary(common)?, tempfile::tempdir()?, reserve_addresses(3)?);
+        let binary = binary(common)?;
+        let home = tempfile::tempdir()?;
+        let addresses = reserve_addresses(3)?;
         let server = |at: usize| {
             let mut command = Command::new(&binary);
             command.args(["server", "--name", &format!("s{at}"), "--listen", &addresses[at], "--data"]);
@@ -49,7 +51,9 @@ impl SecureGroup {
         }
         for at in 1..3 {
             let join = JoinToken::generate(token.authority())?;
-            let (id, hash, valid) = (join.id(), join.hash(), Millis::new(60_000));
+            let id = join.id();
+            let hash = join.hash();
+            let valid = Millis::new(60_000);
             client
                 .create_join_token(&JoinTokenRequest {
                     id,

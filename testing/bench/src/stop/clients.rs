@@ -64,7 +64,8 @@ fn run(dns: SocketAddr, number: usize, is_over: &AtomicBool) -> Result<Requests,
     let mut next = number;
     while !is_over.load(Ordering::Relaxed) {
         if asked.elapsed() >= TTL {
-            (replicas, asked) = (resolve(dns)?, Instant::now());
+            replicas = resolve(dns)?;
+            asked = Instant::now();
         }
         let replica = *replicas.get(next % replicas.len().max(1)).ok_or("the service has no replicas")?;
         next += 1;

@@ -69,7 +69,8 @@ async fn play(scenario: &ClockScenario, samples: usize) -> Result<Containment, F
     let config =
         servers.iter().fold(format!("maxclockerror {MAX_DRIFT_PPM}\n"), |config, server| config + &server.line());
     let chrony = Chrony::start(Chrony::free_address(), &config, &[]);
-    let (mut meter, began) = (ClockMeter::new(chrony.address), Instant::now());
+    let mut meter = ClockMeter::new(chrony.address);
+    let began = Instant::now();
     let mut result = Containment { scenario: scenario.name, ..Containment::default() };
     let mut silent_since = None;
     while result.samples < samples {
@@ -85,7 +86,8 @@ async fn play(scenario: &ClockScenario, samples: usize) -> Result<Containment, F
             continue;
         };
         let drift = silent_since.map_or(0.0, |since| since.elapsed().as_secs_f64() * scenario.holdover_ppm / 1e6);
-        let (error, bound) = ((scenario.ahead + drift).abs(), bound.error.duration().as_secs_f64());
+        let error = (scenario.ahead + drift).abs();
+        let bound = bound.error.duration().as_secs_f64();
         result.samples += 1;
         result.outside += usize::from(error > bound);
         result.closest = result.closest.max(error / bound);

@@ -52,11 +52,14 @@ impl TsnScenario {
         let mut neighbours: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         let mut network = Network::default();
         let settings = &mut network.settings;
-        (settings.precision, settings.jitter, settings.best_effort) = (Nanos::new(0), Nanos::new(0), false);
+        settings.precision = Nanos::new(0);
+        settings.jitter = Nanos::new(0);
+        settings.best_effort = false;
         for &[one, other, processing] in &self.links {
             if neighbours.entry(one).or_default().insert(other) && neighbours.entry(other).or_default().insert(one) {
                 let end = |own, peer| name(own).map(|owner| PortName { owner, port: format!("p{peer}") });
-                let (ends, delay) = ([end(one, other)?, end(other, one)?], Nanos::new(processing));
+                let ends = [end(one, other)?, end(other, one)?];
+                let delay = Nanos::new(processing);
                 network.links.push(Link {
                     ends,
                     megabits: 1_000,
@@ -92,7 +95,8 @@ impl TsnScenario {
 
     /// Returns true if Icefield finds a schedule, and the time that this takes.
     fn solve(&self) -> Result<(bool, Duration), Failure> {
-        let (network, start) = (self.network()?, Instant::now());
+        let network = self.network()?;
+        let start = Instant::now();
         Ok((network.schedule(|_| false).is_ok(), start.elapsed()))
     }
 }
@@ -106,8 +110,9 @@ pub(super) fn thousand_flows() -> Result<TimeStatistics, Failure> {
         scenario.links.extend((0..20).map(|at| [at, at + 20, 2_000]));
         scenario.links.extend((0..19 + seed % 2).map(|at| [at, (at + 1) % 20, 2_000]));
         for _ in 0..1_000 {
-            let (source, step, every) =
-                (random.gen_range(0..20), random.gen_range(1..20), 1_000_000 << random.gen_range(0..4));
+            let source = random.gen_range(0..20);
+            let step = random.gen_range(1..20);
+            let every = 1_000_000 << random.gen_range(0..4);
             scenario.flows.push([
                 20 + source,
                 20 + (source + step) % 20,

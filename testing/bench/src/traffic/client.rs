@@ -51,7 +51,8 @@ impl Visitor {
 
     /// Sends a request every `interval` for as long as `goes_on`. Returns the time of each in milliseconds, or its error.
     pub(super) fn repeat(&mut self, interval: Duration, goes_on: impl Fn() -> bool) -> Vec<io::Result<f64>> {
-        let (start, mut results) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut results = Vec::new();
         while goes_on() {
             std::thread::sleep((interval * results.len() as u32).saturating_sub(start.elapsed()));
             let sent = Instant::now();

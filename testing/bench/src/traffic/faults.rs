@@ -62,7 +62,8 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
     tokio::time::sleep(Duration::from_secs(2)).await;
     let mut all = Vec::new();
     for change in ["a replica killed", "a rollout", "new routes and rules", "all proxies replaced", "a node lost"] {
-        let (stop, start) = (Arc::new(AtomicBool::new(false)), Instant::now());
+        let stop = Arc::new(AtomicBool::new(false));
+        let start = Instant::now();
         let visit = |_| {
             let stop = Arc::clone(&stop);
             std::thread::spawn(move || Visitor::new(address).repeat(CLIENTS.1, || !stop.load(Relaxed)))
@@ -73,7 +74,9 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         tokio::time::sleep(Duration::from_secs(6)).await;
         stop.store(true, Relaxed);
         made?;
-        let (mut failed, mut slowest_ms, mut requests) = (BTreeMap::new(), 0.0, 0);
+        let mut failed = BTreeMap::new();
+        let mut slowest_ms = 0.0;
+        let mut requests = 0;
         for result in visitors.into_iter().flat_map(|visitor| visitor.join().unwrap_or_default()) {
             requests += 1;
             match result {

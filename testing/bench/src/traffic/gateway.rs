@@ -110,7 +110,8 @@ fn url(port: u16, is_secure: bool) -> String {
 
 /// Returns the number of requests that `load` has made, in all and for each second of a process's time.
 fn per_core(process: u32, load: impl FnOnce() -> Result<f64, Failure>) -> Result<[f64; 2], Failure> {
-    let (before, requests) = (cpu_seconds(&[process]), load()?);
+    let before = cpu_seconds(&[process]);
+    let requests = load()?;
     Ok([requests, requests / (cpu_seconds(&[process]) - before)])
 }
 
@@ -134,8 +135,8 @@ fn start(stand: &mut Stand) -> Result<[Peer; 4], Failure> {
     let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
                    -addext subjectAltName=DNS:localhost -keyout - -out -";
     let pem = String::from_utf8(stand.command((CLIENT, 1), &Vec::from_iter(request.split(' '))).output()?.stdout)?;
-    let (certificate, service) =
-        (stand.write("secrets/site", &pem)?, format!("{}:{SERVICE_PORT}", Hosts::address(SERVICE)));
+    let certificate = stand.write("secrets/site", &pem)?;
+    let service = format!("{}:{SERVICE_PORT}", Hosts::address(SERVICE));
     let gateway = Arc::new(Gateway {
         routes: vec![Route::new(
             "/*",
@@ -166,7 +167,8 @@ fn start(stand: &mut Stand) -> Result<[Peer; 4], Failure> {
             }}
         }}"
     ));
-    let (haproxy, nginx) = (stand.write("haproxy.cfg", &haproxy)?, stand.write("nginx.conf", &nginx)?);
+    let haproxy = stand.write("haproxy.cfg", &haproxy)?;
+    let nginx = stand.write("nginx.conf", &nginx)?;
     let own = ProxyConfig { gateway, secrets: [("site".parse()?, pem)].into(), ..ProxyConfig::default() };
     let envoy = ["envoy", "--concurrency", "1", "--disable-hot-restart", "-l", "warn", "-c", &envoy];
     Ok([

@@ -87,7 +87,8 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         let busy_memory_mib = busy_memory_mib(&stand, address, proxies)?;
         all.insert(name, Way { p50_ms, p99_ms, cores, most, memory_mib, busy_memory_mib });
     }
-    let (own, peer) = (&all["icefield"], &all["haproxy"]);
+    let own = &all["icefield"];
+    let peer = &all["haproxy"];
     let goals = [
         ("p50", own.p50_ms < peer.p50_ms),
         ("p99", own.p99_ms < peer.p99_ms),
@@ -102,7 +103,8 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
 
 /// Sends 1,000 requests a second to each address for the time `each`, in short turns. Returns their times in milliseconds.
 fn latencies<const N: usize>(addresses: [SocketAddr; N], each: Duration) -> io::Result<[Vec<f64>; N]> {
-    let (mut visitors, mut times) = (addresses.map(Visitor::new), addresses.map(|_| Vec::new()));
+    let mut visitors = addresses.map(Visitor::new);
+    let mut times = addresses.map(|_| Vec::new());
     for turn in 0..each.div_duration_f64(TURN) as usize {
         // The order is reversed each time, so that a drift of the machine's speed favours no way.
         for at in (0..N).map(|at| if turn % 2 == 0 { at } else { N - 1 - at }) {
@@ -139,18 +141,22 @@ fn memory_of(proxies: &[u32]) -> Vec<f64> {
 
 /// Starts both pairs with the same certificates, and returns their processes.
 fn start(stand: &mut Stand) -> Result<[[u32; 2]; 2], Failure> {
-    let (cluster, now) = (Name::new("bench")?, Timestamp::from_millis(UNIX_EPOCH.elapsed()?.as_secs() * 1_000));
+    let cluster = Name::new("bench")?;
+    let now = Timestamp::from_millis(UNIX_EPOCH.elapsed()?.as_secs() * 1_000);
     let authority = Authority::create(&cluster, now)?;
     let trusted = stand.write("authority.pem", &Bundle::from(&authority).to_pem())?;
     let mut pairs = [[0; 2]; 2];
     for (at, (host, service)) in [(CLIENT, "web"), (SERVICE, "api")].into_iter().enumerate() {
-        let (name, key, address) = (service.parse::<ServiceName>()?, KeyPair::generate()?, Hosts::address(SERVICE));
+        let name = service.parse::<ServiceName>()?;
+        let key = KeyPair::generate()?;
+        let address = Hosts::address(SERVICE);
         let credential = authority.issue_for_service(&key.request()?, (&cluster, &name), now)? + &key.to_pem();
         let tls = format!(
             "ssl crt {} ca-file {trusted} verify required",
             stand.write(&format!("{service}.pem"), &credential)?
         );
-        let (mut local, mut targets) = (LocalService { credential, ..LocalService::default() }, BTreeMap::new());
+        let mut local = LocalService { credential, ..LocalService::default() };
+        let mut targets = BTreeMap::new();
         let sections = if host == CLIENT {
             local.users.insert(rustix::process::geteuid().as_raw());
             let ports = [(Name::new("http")?, TARGET.1)].into();

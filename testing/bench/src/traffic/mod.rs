@@ -45,7 +45,8 @@ pub(crate) struct Traffic {
 
 pub(crate) async fn measure(common: &Common, arguments: &TrafficArguments) -> Result<Traffic, Failure> {
     let is_wanted = |part| arguments.only.is_none_or(|only| only == part);
-    let (rounds, each) = (arguments.rounds.into(), Duration::from_secs(arguments.seconds));
+    let rounds = arguments.rounds.into();
+    let each = Duration::from_secs(arguments.seconds);
     let gateway = is_wanted(Part::Gateway).then(|| gateway::measure(common, rounds, each)).transpose()?;
     let mesh = is_wanted(Part::Mesh).then(|| mesh::measure(common, rounds, each)).transpose()?;
     let faults = if is_wanted(Part::Faults) { Some(faults::measure(common).await?) } else { None };

@@ -52,7 +52,8 @@ pub(super) fn haproxy(sections: &str) -> String {
 impl Stand {
     /// Creates the hosts and starts the service.
     pub(super) fn new(common: &Common) -> Result<Self, Failure> {
-        let (hosts, folder) = (Hosts::new(SERVICE)?, tempfile::tempdir()?);
+        let hosts = Hosts::new(SERVICE)?;
+        let folder = tempfile::tempdir()?;
         let mut stand = Self { processes: Processes::default(), hosts, folder, icefield: binary(common)? };
         let config = stand.write("service.conf", &kilobyte(&SERVICE_PORT.to_string()))?;
         stand.start((SERVICE, 1), &["nginx", "-e", "stderr", "-p", ".", "-c", &config], SERVICE_PORT)?;
@@ -92,7 +93,9 @@ impl Stand {
     pub(super) fn start(&mut self, place: (u16, u8), words: &[&str], port: u16) -> Result<u32, Failure> {
         let log = self.folder.path().join("errors");
         let child = self.command(place, words).stdout(Stdio::null()).stderr(File::create(&log)?).spawn()?;
-        let (pid, began, address) = (child.id(), Instant::now(), SocketAddr::from((Hosts::address(place.0), port)));
+        let pid = child.id();
+        let began = Instant::now();
+        let address = SocketAddr::from((Hosts::address(place.0), port));
         self.processes.push(child);
         while self.within(place.0, || TcpStream::connect(address)).is_err() {
             if began.elapsed() > Duration::from_secs(20) {
@@ -112,8 +115,8 @@ impl Stand {
     ) -> Result<u32, Failure> {
         let config = self.write(&format!("proxy-{host}/{}", ProxyConfig::FILE), &serde_json::to_string(config)?)?;
         self.write("endpoints/api.json", &serde_json::to_string(&[Self::endpoint()?])?)?;
-        let (program, address) =
-            (fs::canonicalize(&self.icefield)?.display().to_string(), Hosts::address(host).to_string());
+        let program = fs::canonicalize(&self.icefield)?.display().to_string();
+        let address = Hosts::address(host).to_string();
         let listed: Vec<String> = ports.iter().map(|(name, number)| format!("{name}={number}/tcp")).collect();
         let words =
             [&program, "proxy", &config, "endpoints", &address].into_iter().chain(listed.iter().map(String::as_str));

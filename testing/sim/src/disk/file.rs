@@ -93,7 +93,8 @@ impl Write {
         std::iter::from_fn(move || {
             let (now, later) = rest.split_at(rest.len().min(SECTOR - at % SECTOR));
             let sector = (at, now);
-            (at, rest) = (at + now.len(), later);
+            at += now.len();
+            rest = later;
             (!now.is_empty()).then_some(sector)
         })
     }

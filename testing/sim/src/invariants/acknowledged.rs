@@ -158,7 +158,8 @@ mod tests {
         let (version, newest) = specs.last().cloned().unwrap();
         let version = StateVersion::new(version);
         let mut state = State { version, history: specs.iter().map(entry).collect(), ..State::default() };
-        (state.spec, Arc::make_mut(&mut state.secrets).last) = (Some(Arc::new(newest)), SecretVersion::new(3));
+        state.spec = Some(Arc::new(newest));
+        Arc::make_mut(&mut state.secrets).last = SecretVersion::new(3);
         state
     }
 

@@ -194,14 +194,17 @@ mod tests {
             assert!(matches!(state.apply(state.version.next(), command), Applied::Done(_)));
         };
         apply(&mut state, Command::Apply { at: Timestamp::EPOCH, spec: Box::new(spec.clone()), expect: None });
-        let (web, revision) = ("web".parse::<icefield_spec::ServiceName>().unwrap(), spec.services["web"].revision());
+        let web: icefield_spec::ServiceName = "web".parse().unwrap();
+        let revision = spec.services["web"].revision();
         let place = |at: usize| {
             let to = Assignment { node: node_name(at), revision, ports: BTreeMap::new() };
             (ReplicaId::new(web.clone(), ReplicaIndex::new(at as u32)), to)
         };
         let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
         for at in 0..2 {
-            let (node, address, api) = (node_name(at), String::new(), String::new());
+            let node = node_name(at);
+            let address = String::new();
+            let api = String::new();
             apply(
                 &mut state,
                 Command::Register {

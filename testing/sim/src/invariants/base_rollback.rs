@@ -67,8 +67,10 @@ mod tests {
         let view =
             |fleet: &Fleet, version| (fleet.node(0), SystemView { running: system(version), ..fleet.changing(0) }, 0);
         let record = fleet.state.bases.get_mut(&Name::new("std").unwrap()).unwrap();
-        (record.rollout.state, record.rollout.ended) = (RolloutState::RolledBack, Some(Timestamp::from_millis(1)));
-        let (to, state) = (Revision::of(&record.target), RolloutState::Done);
+        record.rollout.state = RolloutState::RolledBack;
+        record.rollout.ended = Some(Timestamp::from_millis(1));
+        let to = Revision::of(&record.target);
+        let state = RolloutState::Done;
         record.past.push_back(RolloutEntry {
             from: None,
             to,

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn sees_a_second_one_and_one_that_has_not_proved_itself() {
-        let (mut fleet, mut canaries) = (Fleet::of(5), Canaries::default());
+        let mut fleet = Fleet::of(5);
+        let mut canaries = Canaries::default();
         assert_eq!(canaries.check(&fleet.state), Ok(()));
         fleet.ask(&[0]);
         assert_eq!(canaries.check(&fleet.state), Ok(()));

@@ -44,7 +44,8 @@ mod tests {
         let web: ServiceName = "web".parse().unwrap();
         let revision = fleet.state.spec.as_ref().unwrap().services["web"].revision();
         let to = Assignment { node: node_name(0), revision, ports: BTreeMap::new() };
-        let (replica, kind) = (ReplicaId::new(web.clone(), ReplicaIndex::new(0)), ChangeKind::Place { to });
+        let replica = ReplicaId::new(web.clone(), ReplicaIndex::new(0));
+        let kind = ChangeKind::Place { to };
         let change = Change { replica, kind, reason: String::new() };
         let seen = fleet.state.version;
         fleet.done(Command::Place { at: Timestamp::EPOCH, seen, changes: vec![change] });

@@ -78,7 +78,8 @@ mod tests {
 
     /// Returns a state with each of `replicas` on the given node, whether the rules allow it or not.
     fn placed(replicas: &[(&str, u32, usize)]) -> State {
-        let (mut state, spec) = (State::default(), SpecVariant::first().spec(3));
+        let mut state = State::default();
+        let spec = SpecVariant::first().spec(3);
         let apply = |state: &mut State, command| {
             assert!(matches!(state.apply(state.version.next(), command), Applied::Done(_)));
         };
@@ -89,7 +90,9 @@ mod tests {
                 memory: icefield_spec::Bytes::new(8 << 30),
                 ports: None,
             };
-            let (node, address, api) = (node_name(at), String::new(), String::new());
+            let node = node_name(at);
+            let address = String::new();
+            let api = String::new();
             let drivers = vec!["exec".to_owned()];
             apply(
                 &mut state,

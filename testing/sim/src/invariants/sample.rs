@@ -23,7 +23,9 @@ impl Fleet {
         });
         for at in 0..nodes {
             let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
-            let (node, address, api) = (node_name(at), String::new(), String::new());
+            let node = node_name(at);
+            let address = String::new();
+            let api = String::new();
             let drivers = vec!["exec".to_owned()];
             fleet.done(Command::Register {
                 at: Timestamp::EPOCH,

@@ -48,8 +48,8 @@ mod tests {
         use icefield_cluster::state::{KeyRecord, SecretStep};
         use icefield_cluster::{Applied, Command};
         use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
-        use icefield_spec::{Bytes, Cpu, ServiceName, Timestamp};
         use icefield_secrets::{KeyId, Sealed};
+        use icefield_spec::{Bytes, Cpu, ServiceName, Timestamp};
 
         use crate::declare::{SECRETS, SpecVariant, node_name};
 
@@ -77,7 +77,9 @@ mod tests {
         variant.name_secrets([1, 2].map(SecretVersion::new));
         let spec = variant.spec(2);
         let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
-        let (address, api, drivers) = (String::new(), String::new(), Vec::new());
+        let address = String::new();
+        let api = String::new();
+        let drivers = Vec::new();
         let register = Command::Register {
             at: Timestamp::EPOCH,
             node: node_name(0),

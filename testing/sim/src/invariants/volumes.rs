@@ -29,7 +29,8 @@ mod tests {
 
     #[test]
     fn sees_a_replica_that_goes_on_with_an_older_copy() {
-        let (replica, mut writes) = ("store/0".parse().unwrap(), Writes::default());
+        let replica = "store/0".parse().unwrap();
+        let mut writes = Writes::default();
         let mut write = |node: &str, before| writes.write(&replica, &Name::new(node).unwrap(), before);
         assert_eq!((write("n1", 0), write("n1", 1), write("n2", 2)), (Ok(1), Ok(2), Ok(3)));
         assert_eq!(write("n1", 2).unwrap_err(), "store/0 has 2 of 3 writes on n1");

@@ -97,8 +97,8 @@ pub enum RunError {
 pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Harm, RunError> {
     seed_elections(scenario.seed);
     Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
-        let (script, mut fleet) =
-            (script::draw(scenario, reaction), FailingFleet::start(scenario.seed, reaction).await?);
+        let script = script::draw(scenario, reaction);
+        let mut fleet = FailingFleet::start(scenario.seed, reaction).await?;
         for step in 0..script.keys().next_back().map_or(0, |last| last + 1) {
             script.get(&step).into_iter().flatten().for_each(|(node, incident)| fleet.suffer(*node, *incident));
             fleet.judge((step * STEP) as u32).await?;
@@ -145,7 +145,8 @@ impl FailingFleet {
     }
 
     fn suffer(&mut self, node: usize, incident: Incident) {
-        let (agent, was_off) = (&self.world.agents[node], self.failures[node] > 0);
+        let agent = &self.world.agents[node];
+        let was_off = self.failures[node] > 0;
         match incident {
             Incident::MemoryError => self.hardware[node].memory_errors += 1,
             Incident::DiskError => self.hardware[node].disk_errors += 1,
@@ -209,7 +210,8 @@ impl FailingFleet {
 
     /// Counts the replicas that have started since the last look. Returns true if there are as many as declared, and all are healthy.
     fn count_moves(&mut self, state: &State) -> bool {
-        let (mut running, mut are_healthy) = (BTreeSet::new(), true);
+        let mut running = BTreeSet::new();
+        let mut are_healthy = true;
         for (node, agent) in self.world.agents.iter().enumerate() {
             for (replica, _, is_healthy) in agent.processes() {
                 running.insert((node, replica));

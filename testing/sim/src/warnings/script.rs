@@ -34,7 +34,8 @@ pub(super) fn draw(scenario: &Scenario, reaction: Reaction) -> Script {
     let in_vain = (warned * false_alarms / (1.0 - false_alarms)).round() as u32;
     let mut script = Script::new();
     for case in 0..failures + in_vain {
-        let (node, end) = (places.below(NODES), places.within(0..u64::from(failures) * APART));
+        let node = places.below(NODES);
+        let end = places.within(0..u64::from(failures) * APART);
         if case < failures {
             script.entry(end).or_default().push((node, Incident::Failure));
             script.entry(end + REPAIR).or_default().push((node, Incident::Return));

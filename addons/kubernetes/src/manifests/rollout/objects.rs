@@ -57,7 +57,8 @@ impl Record {
             return earlier.next(live);
         }
         let replicas = self.trial.filter(|_| live.text("/kind") == "Deployment")?;
-        let (id, mut spec) = (live.id(), self.target.0["spec"].clone());
+        let id = live.id();
+        let mut spec = self.target.0["spec"].clone();
         retrack(&mut spec);
         let mut labels = json!({ keys::TRACK: keys::NEXT, keys::ROLLOUT: "active" });
         for key in [keys::DECLARATION, keys::SERVICE] {

@@ -20,7 +20,8 @@ fn is_healthy(revision: &str) -> bool {
 
 impl ModelDeployment {
     fn follow(&mut self, object: &Object) {
-        (self.revision, self.desired) = (revision_of(object).to_owned(), object.count("/spec/replicas"));
+        self.revision = revision_of(object).to_owned();
+        self.desired = object.count("/spec/replicas");
         self.pods.resize(self.desired as usize, self.revision.clone());
         let may_take_one = self.pods.iter().all(|pod| is_healthy(pod));
         let mut old = self.pods.iter_mut().filter(|pod| **pod != self.revision && (may_take_one || !is_healthy(pod)));

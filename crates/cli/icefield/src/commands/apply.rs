@@ -241,7 +241,8 @@ pub(crate) async fn follow(
     limit: Duration,
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
-    let (mut statuses, mut revision) = (StatusFollower::new(client), *revision);
+    let mut statuses = StatusFollower::new(client);
+    let mut revision = *revision;
     let next = async |patience| {
         let Some(mut status) = statuses.next(patience).await? else { return Ok(None) };
         let progress = scope.progress(client, &mut status, &mut revision).await;

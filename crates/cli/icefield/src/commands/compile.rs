@@ -8,11 +8,11 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
 use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
 use icefield_infra::{Infrastructure, Layout};
-use icefield_provision::install::AGENT_PORT;
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_nix::{LockFile, neighbours};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
+use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
 use crate::args::SourceArgs;
@@ -285,7 +285,8 @@ fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<No
 /// Writes a file for each gateway. Its endpoints are those of the files for nodes.
 fn write_envoy(spec: &Spec, arguments: &CompileArgs) -> Result<(), CommandError> {
     let (rest, _) = without_proxies(spec);
-    let (endpoints, mut files) = (endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1), Vec::new());
+    let endpoints = endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1);
+    let mut files = Vec::new();
     for (name, gateway) in spec.gateways() {
         let ports = &spec.services[name].unit.ports;
         let envoy = EnvoyGateway { gateway, ports, address: Ipv4Addr::UNSPECIFIED.into(), endpoints: &endpoints };

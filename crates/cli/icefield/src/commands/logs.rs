@@ -350,7 +350,8 @@ impl LogsReader<'_> {
             let mut entry =
                 json!({ "schema": SCHEMA, "replica": replica, "node": place.node, "at": line.at, "line": text });
             if self.order.has_clocks() {
-                (entry["error"], entry["may_be_earlier"]) = (json!(error), may_be_earlier.into());
+                entry["error"] = json!(error);
+                entry["may_be_earlier"] = may_be_earlier.into();
             }
             return output::json_line(&entry);
         }

@@ -75,7 +75,8 @@ async fn configure(client: &Client, folder: &Path, agent_port: Option<u16>) -> R
     let servers: Vec<String> =
         client.call(ListServers, [], &()).await?.servers.into_iter().map(|server| server.api).collect();
     let cannot = |error| CommandError::caused_by(format!("cannot write to {}", folder.display()), &error);
-    let (config, token) = (folder.join("prometheus.yml"), folder.join("token"));
+    let config = folder.join("prometheus.yml");
+    let token = folder.join("token");
     let text = prometheus_config(&servers, agent_port);
     if fs::read_to_string(&config).is_ok_and(|before| before.lines().next() != text.lines().next()) {
         return Err(CommandError::new(format!("{} is not Icefield's", config.display()))

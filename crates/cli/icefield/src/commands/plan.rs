@@ -72,7 +72,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         false => connect::find(cluster)?,
     };
     let offline = client.is_none();
-    let (mut failure, mut selection) = (None, None);
+    let mut failure = None;
+    let mut selection = None;
     let mut systems = Vec::new();
     let (report, schedule) = match client {
         Some(client) => {

@@ -133,7 +133,8 @@ struct FollowedGateway {
 impl FollowedGateway {
     fn gateway(&self) -> Option<EnvoyGateway<'_>> {
         let service = self.spec.services.get(&self.name)?;
-        let (gateway, ports) = (service.gateway.as_deref()?, &service.unit.ports);
+        let gateway = service.gateway.as_deref()?;
+        let ports = &service.unit.ports;
         Some(EnvoyGateway { gateway, ports, address: self.address, endpoints: &self.endpoints })
     }
 
@@ -170,7 +171,8 @@ impl FollowedGateway {
                 tracing::warn!("Envoy keeps what it has: {error}");
                 sleep(ROUTES).await;
             }
-            let (old, new) = (Arc::clone(&served.borrow()), self.resources());
+            let old = Arc::clone(&served.borrow());
+            let new = self.resources();
             if old.clusters != new.clusters {
                 // Envoy asks for each kind by itself, so the order is made here: new clusters, routes, and then the end of old clusters.
                 let clusters = joined(&new.clusters, &old.clusters, "name");

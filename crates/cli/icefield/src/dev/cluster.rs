@@ -118,7 +118,8 @@ impl DevCluster {
         let mut arguments =
             [vec!["git".into()], self.own("serve"), git.arguments(&self.layout, ports, build)?].concat();
         arguments.extend(["--server".into(), self.urls().join(",").into()]);
-        let (title, log) = ("git endpoint".into(), self.layout.log("git"));
+        let title = "git endpoint".into();
+        let log = self.layout.log("git");
         let spec = ProcessSpec {
             title,
             arguments,

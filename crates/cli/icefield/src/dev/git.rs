@@ -84,7 +84,8 @@ impl DevGit {
         }
         let mut arguments = vec!["--host-secret".into(), secret.into(), "--data".into(), layout.server("s1").into()];
         arguments.extend(["--work".into(), layout.root().join("git").into()]);
-        let (ssh, http) = (format!("127.0.0.1:{}", ports.ssh), format!("127.0.0.1:{}", ports.http));
+        let ssh = format!("127.0.0.1:{}", ports.ssh);
+        let http = format!("127.0.0.1:{}", ports.http);
         arguments.extend(["--ssh", &ssh, "--https", &http, "--build-network", "host"].map(Into::into));
         arguments.extend(self.keys.iter().flat_map(|file| ["--developer-key".into(), file.into()]));
         arguments.extend(build.arguments());

@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn a_change_while_nobody_looked_is_not_missed() {
         let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("old.star"), folder.path().join("new.star"));
+        let old = folder.path().join("old.star");
+        let new = folder.path().join("new.star");
         fs::write(&old, "1").unwrap();
         let mut watched = WatchedFiles::new([old.clone()]);
         fs::write(&old, "22").unwrap();

@@ -22,7 +22,8 @@ pub(crate) fn websites(spec: &Spec, status: &Status) -> Vec<String> {
             Some((scheme, *replica.ports.get(scheme).filter(|_| is_meant)?))
         })?;
         let node = status.nodes.iter().find(|node| replica.node.as_ref() == Some(&node.name))?;
-        let (name, address) = (&service.name, node.address.as_ref()?);
+        let name = &service.name;
+        let address = node.address.as_ref()?;
         let hosts = gateway_of(name).map(Gateway::hosts).unwrap_or_default();
         if hosts.is_empty() {
             return Some(vec![format!("{name}: {scheme}://{address}:{port}/")]);

@@ -62,7 +62,8 @@ pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
         std::fs::canonicalize(&path)
             .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
     };
-    let (project, found) = (real(base.join("."))?, real(base.join(path))?);
+    let project = real(base.join("."))?;
+    let found = real(base.join(path))?;
     if !found.starts_with(&project) {
         let message = format!("a symbolic link leads from {path} out of the folder {}", project.display());
         return Err(CommandError::new(message).hint("copy the files into that folder"));

@@ -77,7 +77,9 @@ fn read(from: impl Read, most: usize) -> io::Result<String> {
 
 /// Reads the manifests in a file, or below a folder in the order of their paths.
 fn manifests(source: &Path) -> io::Result<Vec<String>> {
-    let (mut open, mut texts, mut left) = (vec![(source.to_owned(), 0)], Vec::new(), LARGEST_INPUT);
+    let mut open = vec![(source.to_owned(), 0)];
+    let mut texts = Vec::new();
+    let mut left = LARGEST_INPUT;
     while let Some((path, depth)) = open.pop() {
         // Links in a folder are not followed: they could bring in any file of this machine.
         let Ok(found) = (if depth == 0 { fs::metadata(&path) } else { fs::symlink_metadata(&path) }) else { continue };

@@ -156,7 +156,8 @@ pub async fn follow(
     mut look: impl AsyncFnMut() -> Result<ProgressView, CommandError>,
 ) -> Result<u8, CommandError> {
     const PAUSE: Duration = Duration::from_millis(250);
-    let (mut live, mut pause) = (LiveText::new(Term::stdout()), Duration::ZERO);
+    let mut live = LiveText::new(Term::stdout());
+    let mut pause = Duration::ZERO;
     let goal = if is_undo { "it is back" } else { AS_DECLARED };
     let next = async |_| {
         tokio::time::sleep(pause).await;

@@ -9,8 +9,8 @@ use icefield_api::operations::GetCaller;
 use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
 use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
-use icefield_nix::{Nix, NixConfig};
 use icefield_gitops::Sandbox;
+use icefield_nix::{Nix, NixConfig};
 use icefield_spec::{DeclarationName, Image, ImageReference, Run, Spec, StorePath};
 
 use super::worker::{BuildAnswer, BuildJob, BuildStep, CLOSURES, VARIABLES, units};
@@ -131,7 +131,8 @@ impl Pipeline<'_> {
             return Err(CommandError::new("only a deployer of all namespaces can deploy systems"));
         }
         let build = &self.workshop.build;
-        let (own, folder) = (build.nix.config(), self.session.new_path("store").display().to_string());
+        let own = build.nix.config();
+        let folder = self.session.new_path("store").display().to_string();
         let store =
             format!("local?store={}&real={folder}/store&state={folder}/state&log={folder}/log", own.store_folder());
         let failed = |error| CommandError::caused_by("what was built cannot be taken over", &error);
@@ -177,7 +178,8 @@ fn wanted_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
 
 /// Reads the answer of a worker, and stores its packages, which may have `most` bytes together. Each is checked against its name.
 fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildAnswer> {
-    let (mut output, mut line) = (BufReader::new(output.take(most)), String::new());
+    let mut output = BufReader::new(output.take(most));
+    let mut line = String::new();
     if output.by_ref().take(LARGEST_SPEC).read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }

@@ -36,7 +36,8 @@ fn edit(service: &ServiceName, parameter: &'static str, argument: &'static str, 
 
 /// Returns the sizes that differ from the declared ones by more than a fifth, once nine tenths of a day were measured.
 fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl Iterator<Item = Edit> + use<>> {
-    let (asked, proposed) = (size.asked, size.proposed.filter(|_| size.measured >= auto.day * 9 / 10)?);
+    let asked = size.asked;
+    let proposed = size.proposed.filter(|_| size.measured >= auto.day * 9 / 10)?;
     let differs = |asked: u64, proposed: u64| asked.abs_diff(proposed) > asked / 5;
     let cpu = auto.cpu.filter(|bounds| bounds.recommend).map(|bounds| bounds.clamp(proposed.cpu));
     let cpu = cpu.filter(|cpu| differs(asked.cpu.millis(), cpu.millis())).map(|cpu| ("cpu", cpu.to_string()));

@@ -107,7 +107,9 @@ impl Pipeline<'_> {
         let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
         let scope = Followed { part: request.part(), only: &changed, allow_unplaced: false };
-        let (start, mut statuses, mut told) = (Instant::now(), StatusFollower::new(self.client), BTreeSet::new());
+        let start = Instant::now();
+        let mut statuses = StatusFollower::new(self.client);
+        let mut told = BTreeSet::new();
         let mut shown = BTreeSet::new();
         while !changed.is_empty() {
             let Some(mut status) = statuses.next(Duration::from_secs(1)).await? else { continue };

@@ -32,11 +32,13 @@ pub(super) fn run(
     declaration: Option<&DeclarationName>,
     turn: u64,
 ) -> Result<(), CommandError> {
-    let (server, claim) = (session.client.clone(), RoundStep::Claim { declaration: declaration.cloned(), turn });
+    let server = session.client.clone();
+    let claim = RoundStep::Claim { declaration: declaration.cloned(), turn };
     let claimed = session.wait(server.call(StepRound, [], &claim))?;
     let Some(status) = claimed.status else { return Ok(()) };
     let lease = session.keep_lease(move || {
-        let (server, claim) = (server.clone(), claim.clone());
+        let server = server.clone();
+        let claim = claim.clone();
         async move { server.call(StepRound, [], &claim).await.map(drop) }
     });
     let output = Mutex::new(Vec::new());
@@ -48,7 +50,9 @@ pub(super) fn run(
     };
     let client = session.connections.client(status.user.as_ref());
     let pipeline = Pipeline { session, workshop, client: &client, lease: &lease, say: &say };
-    let (at, outcome, details) = (connect::now(), FollowOutcome::Unreachable, Vec::new());
+    let at = connect::now();
+    let outcome = FollowOutcome::Unreachable;
+    let details = Vec::new();
     let report = status.report.unwrap_or(FollowReport {
         recommended: None,
         at,
@@ -146,10 +150,12 @@ impl Round<'_> {
         before: Option<&Release>,
         recommended: Vec<Edit>,
     ) -> Result<(), CommandError> {
-        let (pipeline, follow) = (self.pipeline, self.follow);
+        let pipeline = self.pipeline;
+        let follow = self.follow;
         let folder = pipeline.session.new_path("source");
         remote.git.check_out(&commit, &folder)?;
-        let (source, variables) = ((folder.as_path(), follow.folder.as_str()), &follow.variables);
+        let source = (folder.as_path(), follow.folder.as_str());
+        let variables = &follow.variables;
         let mut spec = pipeline
             .build(&Commit { declaration: self.declaration, branch: &follow.branch, source, variables }, false)?;
         let declaration = self.declaration.cloned().map(Declaration::new);
@@ -198,7 +204,9 @@ impl Round<'_> {
                 .unwrap_or_else(|error| Some(error.lines().collect::<Vec<_>>().join(": "))),
         );
         self.report.details = details.into_iter().map(Into::into).collect();
-        (self.report.outcome, self.report.applied, self.report.failures) = (outcome, Some(commit), 0);
+        self.report.outcome = outcome;
+        self.report.applied = Some(commit);
+        self.report.failures = 0;
         Ok(())
     }
 
@@ -281,7 +289,9 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
 fn declaration_files(source: &Path, folder: &Path) -> BTreeMap<PathBuf, String> {
     /// The most bytes that are read in all.
     const MOST: u64 = 16 << 20;
-    let (mut files, mut folders, mut bytes) = (BTreeMap::new(), vec![PathBuf::new()], 0);
+    let mut files = BTreeMap::new();
+    let mut folders = vec![PathBuf::new()];
+    let mut bytes = 0;
     while let Some(next) = folders.pop() {
         for entry in fs::read_dir(source.join(&next)).into_iter().flatten().flatten() {
             let (path, Ok(found)) = (next.join(entry.file_name()), entry.metadata()) else { continue };

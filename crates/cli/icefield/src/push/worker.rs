@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
 use icefield_cluster::state::packages_of;
+use icefield_gitops::{Proposal, flake_machine, propose};
 use icefield_lang::TeamContext;
 use icefield_nix::{Nix, is_needed};
-use icefield_gitops::{Proposal, flake_machine, propose};
 use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
 use serde::{Deserialize, Serialize};
 
@@ -91,11 +91,14 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
         }
         BuildStep::Build { spec, logins } => {
             configure_podman()?;
-            (build.logins, build.reserved, build.logs) = (logins, policy.reserved, true);
+            build.logins = logins;
+            build.reserved = policy.reserved;
+            build.logs = true;
             *spec
         }
     };
-    (build.build_timeout, build.sandboxed) = (policy.build_time, true);
+    build.build_timeout = policy.build_time;
+    build.sandboxed = true;
     build.build(&mut spec, &Scope { folder: &folder, bases: true }, &BuildView::new(build.logs))?;
     export_systems(&spec, &build)?;
     export_closures(&mut spec, &build)?;

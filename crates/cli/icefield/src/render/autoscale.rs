@@ -43,7 +43,8 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
         .flatten()
         .chain(expected.iter().map(|part| part.band[1]));
     let highest = values.fold(1.0, f32::max).min(2.0 * autoscale.max as f32).ceil() as u32;
-    let (unit, mut text) = (highest.div_ceil(HEIGHT).max(1), String::new());
+    let unit = highest.div_ceil(HEIGHT).max(1);
+    let mut text = String::new();
     for level in (1..=highest.div_ceil(unit)).rev().map(|line| line * unit) {
         let reaches = |value: f32| value >= level as f32 - unit as f32 / 2.0;
         let before = past.iter().map(|part| match [part.need, part.healthy].map(|value| value.is_some_and(reaches)) {
@@ -60,8 +61,8 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
         let cells = before.chain([style("│").dim()]).chain(after).map(|cell| cell.to_string());
         text += &format!("{level:>5} {}\n", cells.collect::<String>().trim_end());
     }
-    let (first, width) =
-        (past.first().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default(), past.len().saturating_sub(1));
+    let first = past.first().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default();
+    let width = past.len().saturating_sub(1);
     let last = expected.last().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default();
     let axis = format!("      {first:<width$}now{last:>width$}");
     let key = "      █ needed  ▒ needed, but not there  · spare  ░ band of the forecast";

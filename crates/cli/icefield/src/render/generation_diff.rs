@@ -162,7 +162,8 @@ mod tests {
             generation: Generation::new(GenerationNumber::new(number), plan),
             closure: None,
         };
-        let (old, new) = (past(1, old), past(2, new));
+        let old = past(1, old);
+        let new = past(2, new);
         let lines = |old: &PastGeneration, new: &PastGeneration| {
             generation_diff(old, new, &icefield_plan::diff(&old.generation.plan, &new.generation.plan))
         };

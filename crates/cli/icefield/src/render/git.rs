@@ -42,7 +42,9 @@ pub(crate) fn follows(follows: &[FollowStatus]) -> String {
     let mut details = String::new();
     for FollowStatus { declaration, follow, report, .. } in follows {
         let name = declaration.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
-        let (mut applied, mut state, mut checked) = (String::new(), "waiting".to_owned(), String::new());
+        let mut applied = String::new();
+        let mut state = "waiting".to_owned();
+        let mut checked = String::new();
         if let Some(report) = report {
             applied.extend(report.applied.as_ref().map(|commit| commit.short()));
             let words = style(report.outcome.words());

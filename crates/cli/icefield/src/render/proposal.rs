@@ -60,7 +60,8 @@ pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String 
         nodes.sort_unstable();
         nodes.dedup();
         let on = if nodes.len() > 4 { count(nodes.len() as u64, "node") } else { nodes.join(", ") };
-        let (replicas, until) = (count(own.len() as u64, "more replica"), time(own[0].until, "%H:%M:%S"));
+        let replicas = count(own.len() as u64, "more replica");
+        let until = time(own[0].until, "%H:%M:%S");
         format!("{label}: room for {replicas} of {service} on {on}, until {until}\n")
     };
     services.into_iter().take(LISTED).map(line).collect()

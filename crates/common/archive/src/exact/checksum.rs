@@ -104,7 +104,8 @@ impl<R: Read> Read for SummedReader<R> {
 impl ReadState {
     /// Keeps what is read until [`Self::begin_content`], and limits it, because the library keeps it as well.
     pub(super) fn begin_headers(&mut self) {
-        (self.reads_headers, self.start) = (true, self.position);
+        self.reads_headers = true;
+        self.start = self.position;
         self.headers.clear();
     }
 

@@ -46,7 +46,8 @@ fn fill(data: &Path) {
 
 /// Checks that two folders have equal files, by what the kernel says about them.
 fn assert_equal(one: &Path, other: &Path) {
-    let (a, b) = (one.symlink_metadata().unwrap(), other.symlink_metadata().unwrap());
+    let a = one.symlink_metadata().unwrap();
+    let b = other.symlink_metadata().unwrap();
     let facts = |data: &fs::Metadata| {
         let size = if data.is_dir() { 0 } else { data.len() };
         let links = if data.is_dir() { 0 } else { data.nlink() };
@@ -68,7 +69,8 @@ fn assert_equal(one: &Path, other: &Path) {
 #[test]
 fn a_copy_equals_the_original_in_everything() {
     let folder = tempfile::tempdir().unwrap();
-    let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+    let from = folder.path().join("from");
+    let to = folder.path().join("to");
     fill(&from.join("data"));
     let archive = packed(&from);
     assert!(archive.len() < 1 << 20, "holes take no space: {}", archive.len());
@@ -77,7 +79,8 @@ fn a_copy_equals_the_original_in_everything() {
     assert_equal(&from.join("data"), &to.join("data"));
     let sparse = fs::metadata(to.join("data/sparse")).unwrap();
     assert!(sparse.blocks() * 512 < 1 << 20, "{} blocks", sparse.blocks());
-    let (mut before, mut after) = ([0; 16], [0; 16]);
+    let mut before = [0; 16];
+    let mut after = [0; 16];
     let value = lgetxattr(from.join("data/sparse"), "user.note", &mut before[..]).ok();
     assert_eq!(lgetxattr(to.join("data/sparse"), "user.note", &mut after[..]).ok(), value);
     assert_eq!(before, after);
@@ -87,7 +90,8 @@ fn a_copy_equals_the_original_in_everything() {
 #[test]
 fn other_programs_read_the_archive_and_theirs_is_read() {
     let folder = tempfile::tempdir().unwrap();
-    let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+    let from = folder.path().join("from");
+    let to = folder.path().join("to");
     fill(&from.join("data"));
     fs::write(folder.path().join("data.tar"), packed(&from)).unwrap();
     fs::create_dir(&to).unwrap();
@@ -147,7 +151,9 @@ fn a_hostile_archive_reaches_nothing_else() {
         }
         archive.into_inner().unwrap()
     };
-    let (file, link, target) = (EntryType::Regular, EntryType::Symlink, other.to_str().unwrap());
+    let file = EntryType::Regular;
+    let link = EntryType::Symlink;
+    let target = other.to_str().unwrap();
     let attempts: [&[(&str, EntryType, &str)]; 9] = [
         &[("data", link, target)],
         &[("data", file, "x")],

@@ -50,7 +50,8 @@ impl HeartbeatStream {
     }
 
     async fn try_stream(&mut self, client: &Client, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
-        let (servers, certificates) = (client.servers(), client.http.replacements());
+        let servers = client.servers();
+        let certificates = client.http.replacements();
         let server = servers.get(client.preferred())?;
         let open = self.open.take().filter(|open| open.server == *server && open.certificates == certificates);
         if open.is_none() && self.used.is_some_and(|used| used.elapsed() < Self::PAUSE) {
@@ -66,7 +67,8 @@ impl HeartbeatStream {
                 let call = client.prepare(StreamHeartbeats, [node], alive).ok()?.timeout(None).with_stream();
                 let answers = call.request.send(&client.http.client(), server, client.token.as_deref()).await.ok();
                 let answers = answers.filter(|answers| answers.status().is_success())?;
-                let (heartbeats, lines) = (call.request.take_stream()?, HeartbeatLines::default());
+                let heartbeats = call.request.take_stream()?;
+                let lines = HeartbeatLines::default();
                 OpenStream { server: server.clone(), certificates, heartbeats, answers, lines }
             }
         };

@@ -123,7 +123,8 @@ impl<O> Call<O> {
 
     /// Makes a part of a file the body.
     pub(super) fn with_part(mut self, part: Bytes) -> Self {
-        (self.request.body, self.request.content_type) = (Some(part), "application/octet-stream");
+        self.request.body = Some(part);
+        self.request.content_type = "application/octet-stream";
         self
     }
 

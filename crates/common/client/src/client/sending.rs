@@ -85,7 +85,8 @@ impl Client {
     /// No server answers.
     pub async fn pass_on(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
         self.survey().await.map_err(|unanswered| unanswered.error)?;
-        let (servers, first) = (self.servers(), self.preferred.load(Ordering::Relaxed));
+        let servers = self.servers();
+        let first = self.preferred.load(Ordering::Relaxed);
         let mut last = ClientError::Foreign { server: String::new(), reason: "no server is known".into() };
         for at in (0..servers.len()).map(|turn| (first + turn) % servers.len()) {
             let request =

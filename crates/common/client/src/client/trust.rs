@@ -121,7 +121,10 @@ impl Client {
         };
         let answer: Option<TrustAnswer> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
         if let Some(TrustAnswer { bundle, revoked, .. }) = answer {
-            keyring.update(|content| (content.bundle, content.policy.revoked) = (bundle, revoked));
+            keyring.update(|content| {
+                content.bundle = bundle;
+                content.policy.revoked = revoked;
+            });
         }
     }
 }

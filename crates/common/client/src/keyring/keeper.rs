@@ -106,7 +106,8 @@ impl Keeper {
             // It is written to the disk first, because it would be lost at the next start otherwise.
             self.folder.save(&content)?;
             self.keyring.update(|now| {
-                (now.bundle, now.credential) = (content.bundle, content.credential);
+                now.bundle = content.bundle;
+                now.credential = content.credential;
                 if !is_server {
                     now.policy.revoked = content.policy.revoked;
                 }

@@ -33,7 +33,10 @@ impl Keyring {
         let servers = result.remembered(&content.servers);
         let revoked = result.refused(&content.policy.revoked);
         if servers != content.servers || revoked != content.policy.revoked {
-            self.update(|content| (content.servers, content.policy.revoked) = (servers, revoked));
+            self.update(|content| {
+                content.servers = servers;
+                content.policy.revoked = revoked;
+            });
         }
         let mut urls = result.answered;
         let others = self.content().urls(named).into_iter().filter(|url| !urls.contains(url)).collect::<Vec<_>>();

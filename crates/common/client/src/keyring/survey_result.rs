@@ -226,7 +226,8 @@ mod tests {
     fn servers(names: &[&str]) -> Vec<KnownServer> {
         let server = |name: &&str| {
             // "s1" is at its first address, "s1'" has moved.
-            let (name, moved) = (name.trim_end_matches('\''), name.ends_with('\''));
+            let moved = name.ends_with('\'');
+            let name = name.trim_end_matches('\'');
             KnownServer { name: name.into(), url: format!("https://{name}:{}", 7700 + u16::from(moved)), key: None }
         };
         names.iter().map(server).collect()
@@ -243,7 +244,8 @@ mod tests {
     }
 
     fn answer(name: &str, list: &[KnownServer], as_of: u64) -> ServerList {
-        let (from, name) = (format!("https://{name}:7700"), name.to_owned());
+        let from = format!("https://{name}:7700");
+        let name = name.to_owned();
         ServerList { from, name, servers: list.to_vec(), as_of: LogIndex::new(as_of), ..ServerList::default() }
     }
 

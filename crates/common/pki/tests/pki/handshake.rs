@@ -86,8 +86,9 @@ fn sending(cluster: &Cluster, credential: &Credential, chain: Vec<CertificateDer
 #[test]
 fn members_know_each_other() {
     let cluster = Cluster::new();
-    let (s1, s2, n1) =
-        (cluster.credential(server("s1")), cluster.credential(server("s2")), cluster.credential(node("n1")));
+    let s1 = cluster.credential(server("s1"));
+    let s2 = cluster.credential(server("s2"));
+    let n1 = cluster.credential(node("n1"));
     let to = |expect, from: &Credential, listening| {
         shake(client_config(&cluster.bundle, Some(from), expect), server_config(&cluster.bundle, listening))
     };
@@ -108,7 +109,8 @@ fn a_client_may_have_no_certificate() {
 #[test]
 fn a_node_is_no_server_and_one_name_not_another() {
     let cluster = Cluster::new();
-    let (s1, n1) = (cluster.credential(server("s1")), cluster.credential(node("n1")));
+    let s1 = cluster.credential(server("s1"));
+    let n1 = cluster.credential(node("n1"));
     // This node's name would make it look like a server if DNS names were built differently.
     let sly = cluster.credential(node("server"));
     let to = |expect, listening| {
@@ -124,8 +126,10 @@ fn a_node_is_no_server_and_one_name_not_another() {
 
 #[test]
 fn another_authority_of_the_same_name_is_not_trusted() {
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
-    let (s1, fake) = (ours.credential(server("s1")), theirs.credential(server("s1")));
+    let ours = Cluster::new();
+    let theirs = Cluster::new();
+    let s1 = ours.credential(server("s1"));
+    let fake = theirs.credential(server("s1"));
     let client = client_config(&ours.bundle, None, ExpectedPeer::Server);
     assert_refused(shake(client, server_config(&theirs.bundle, &fake)), "client", "BadSignature");
     let client = client_config(&ours.bundle, Some(&theirs.credential(node("n1"))), ExpectedPeer::Server);
@@ -193,7 +197,8 @@ fn the_authority_itself_is_not_a_server() {
 
 #[test]
 fn a_token_leads_to_its_own_cluster_alone() {
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
+    let ours = Cluster::new();
+    let theirs = Cluster::new();
     let token: JoinToken = JoinToken::generate(ours.authority.fingerprint()).unwrap().reveal().parse().unwrap();
     let joining = || joining_config(token.authority());
     let listening = |cluster: &Cluster, who| server_config(&cluster.bundle, &cluster.credential(who));
@@ -206,8 +211,10 @@ fn a_token_leads_to_its_own_cluster_alone() {
 
 #[test]
 fn the_pinned_authority_must_be_sent_and_have_issued_the_certificate() {
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
-    let (real, fake) = (ours.credential(server("s1")), theirs.credential(server("s1")));
+    let ours = Cluster::new();
+    let theirs = Cluster::new();
+    let real = ours.credential(server("s1"));
+    let fake = theirs.credential(server("s1"));
     let joining = || joining_config(ours.authority.fingerprint());
     let leaf = |credential: &Credential| credential.chain().certificates()[0].clone();
 
@@ -225,7 +232,8 @@ fn the_pinned_authority_must_be_sent_and_have_issued_the_certificate() {
 
 #[test]
 fn a_rotation_needs_no_pause() {
-    let (old, new) = (Cluster::new(), Cluster::new());
+    let old = Cluster::new();
+    let new = Cluster::new();
     let both = old.bundle.with(&new.bundle);
     let after = both.without(old.authority.fingerprint()).unwrap();
     assert_eq!(after, new.bundle);
@@ -255,7 +263,8 @@ fn sessions_are_not_resumed() {
     client.time_provider = Arc::new(At(NOW));
     let mut listening = Arc::unwrap_or_clone(server_config(&cluster.bundle, &s1));
     listening.time_provider = Arc::new(At(NOW));
-    let (client, listening) = (Arc::new(client), Arc::new(listening));
+    let client = Arc::new(client);
+    let listening = Arc::new(listening);
     for _ in 0..2 {
         // `exchange` asserts that the handshake was a full one.
         assert_eq!(exchange(client.clone(), listening.clone()), Ok(Some(node("n1"))));

@@ -75,7 +75,8 @@ async fn reqwest_speaks_both_versions_of_http() {
     let config = server_config(&shop.bundle, &shop.credential(server("s1")));
     let mut old = (*config).clone();
     old.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let (url, old_url) = (serve(config).await, serve(Arc::new(old)).await);
+    let url = serve(config).await;
+    let old_url = serve(Arc::new(old)).await;
     let n1 = shop.credential(node("n1"));
     let client = || client_config(&shop.bundle, Some(&n1), ExpectedPeer::Server);
     assert_eq!(get(client(), &url).await.unwrap(), "HTTP/2.0 node/n1");
@@ -86,7 +87,8 @@ async fn reqwest_speaks_both_versions_of_http() {
 
 #[tokio::test]
 async fn reqwest_says_why_it_refuses() {
-    let (shop, other) = (Shop::new(), Shop::new());
+    let shop = Shop::new();
+    let other = Shop::new();
     let url = serve(server_config(&shop.bundle, &shop.credential(server("s1")))).await;
     let error = get(joining_config(other.authority.fingerprint()), &url).await.unwrap_err();
     let text = explain(&error).unwrap();

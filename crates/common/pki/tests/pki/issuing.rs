@@ -67,7 +67,8 @@ fn certificates_with_other_names_than_ours_are_no_identity() {
     };
     let uri = |text: &str| SanType::URI(text.try_into().unwrap());
     let dns = |text: &str| SanType::DnsName(text.try_into().unwrap());
-    let (n1, own) = (uri("icefield:///node/n1"), dns("n1.node.icefield"));
+    let n1 = uri("icefield:///node/n1");
+    let own = dns("n1.node.icefield");
     assert_eq!(of(&[n1.clone(), own.clone()]), Ok(node("n1")));
     for odd in [
         vec![],
@@ -188,7 +189,8 @@ fn is_renewed_around_half_of_its_life() {
 #[test]
 fn a_bundle_is_the_same_in_any_order() {
     let [one, two] = [Cluster::new().bundle, Cluster::new().bundle];
-    let (both, back) = (one.with(&two), two.with(&one).with(&one));
+    let both = one.with(&two);
+    let back = two.with(&one).with(&one);
     assert_eq!((&both, both.revision()), (&back, back.revision()));
     assert_ne!(both.revision(), one.revision());
     let read: Bundle = serde_json::from_str(&serde_json::to_string(&both).unwrap()).unwrap();

@@ -30,7 +30,9 @@ fn any_service(namespaces: &'static [Option<&'static str>]) -> impl Strategy<Val
         |((namespace, priority, daemon), replicas, (version, cpu, volume), port, from, with)| {
             let daemon = daemon && replicas == 3;
             let mut service = service(version, if daemon { 0 } else { replicas });
-            (service.daemon, service.priority, service.namespace) = (daemon, priority, namespace.map(name));
+            service.daemon = daemon;
+            service.priority = priority;
+            service.namespace = namespace.map(name);
             service.unit.cpu = cpu.parse().unwrap();
             service.unit.ports.extend(port.map(|port| (name("http"), Port::Fixed(port))));
             if volume {

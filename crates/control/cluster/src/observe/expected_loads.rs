@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
-use icefield_placement::ReplicaId;
 use icefield_autoscale::overload::Load;
+use icefield_placement::ReplicaId;
 use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 
 use crate::State;
@@ -27,7 +27,9 @@ pub struct ExpectedLoads {
 impl ExpectedLoads {
     /// Replaces the loads of all services. `day` is the shortest that any of them has.
     pub fn set(&mut self, by_service: BTreeMap<ServiceName, Load>, day: Millis, now: Timestamp) {
-        (self.by_service, self.day, self.until) = (by_service, day, now + FRESH);
+        self.by_service = by_service;
+        self.day = day;
+        self.until = now + FRESH;
     }
 
     /// Counts the proposed move if `state` has it, and forgets those that are a day old.

@@ -128,7 +128,8 @@ impl NodeObservation {
     pub(super) fn renew(&mut self, at: Timestamp, deaf: Millis) {
         let gap = self.silence(at, deaf);
         self.recent_gap.note(gap, at);
-        (self.heard_at, self.deaf) = (at, deaf);
+        self.heard_at = at;
+        self.deaf = deaf;
     }
 
     /// Returns the longest recent gap between its signs of life.

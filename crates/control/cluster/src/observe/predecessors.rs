@@ -27,7 +27,8 @@ impl Predecessors {
     /// Returns the predecessors of the agent that has sent `heartbeat`. `before` is what was last heard of the node.
     pub(super) fn of(heartbeat: &Heartbeat, before: Option<&NodeObservation>) -> Self {
         let Some(before) = before else { return Self::default() };
-        let (started, mut all) = (heartbeat.started, before.predecessors.clone());
+        let started = heartbeat.started;
+        let mut all = before.predecessors.clone();
         if before.started == started {
             return all;
         }
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn only_the_agent_that_came_last_is_listened_to() {
-        let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
+        let mut seen = Observations::new(time(0));
+        let n1 = name("n1");
         seen.heartbeat(&n1, beat(5, "a"), time(100));
         seen.promise("n1", time(3_000));
         assert!(!seen.is_replaced(&n1, time(5), time(101)));
@@ -106,7 +108,8 @@ mod tests {
 
     #[test]
     fn an_agent_that_restarts_on_its_machine_has_its_singletons_at_once() {
-        let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
+        let mut seen = Observations::new(time(0));
+        let n1 = name("n1");
         seen.heartbeat(&n1, beat(5, "a"), time(100));
         seen.promise("n1", time(3_000));
         seen.heartbeat(&n1, beat(7, "a"), time(200));

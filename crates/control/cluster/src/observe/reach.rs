@@ -40,7 +40,9 @@ pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: 
     }
     let is_new = state.nodes.get(node).is_none_or(|record| record.address != *heartbeat.address);
     if is_new && let Some(other) = declared_for(state, node, &heartbeat.address) {
-        let (node, address, other) = (node.clone(), heartbeat.address.clone(), other.clone());
+        let node = node.clone();
+        let address = heartbeat.address.clone();
+        let other = other.clone();
         return Err(ReachRefusal::ForeignAddress { node, address, other });
     }
     let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
@@ -88,7 +90,8 @@ mod tests {
         let record = icefield_secrets::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
         Arc::make_mut(&mut sample.state.trust).authorities.push(record);
         let mut own_message = heartbeat(Vec::new());
-        (own_message.api, own_message.address) = (Some(api.parse().unwrap()), address.parse().unwrap());
+        own_message.api = Some(api.parse().unwrap());
+        own_message.address = address.parse().unwrap();
         check_reach(&sample.state, &name("n3"), &mut own_message, from)
             .map(|()| own_message)
             .map_err(|refusal| refusal.to_string())

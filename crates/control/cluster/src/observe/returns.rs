@@ -50,8 +50,8 @@ mod tests {
 
     #[test]
     fn a_rush_needs_many_nodes_and_ends_after_a_pause_or_five_minutes() {
-        let (mut returns, at) =
-            (Returns::default(), |seconds: u64| Timestamp::from_millis(1_000_000 + seconds * 1_000));
+        let mut returns = Returns::default();
+        let at = |seconds: u64| Timestamp::from_millis(1_000_000 + seconds * 1_000);
         returns.add(499, 50_000, at(0));
         assert!(!returns.is_rush());
         returns.add(1, 50_000, at(1));

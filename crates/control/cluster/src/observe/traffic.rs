@@ -43,7 +43,8 @@ impl TrafficAverages {
         }
         let spec = state.spec.as_deref().filter(|_| state.measures_traffic());
         let index = ServiceIndex::of(spec.into_iter().flat_map(|spec| spec.services.keys()));
-        let (mut changes, mut room) = (Vec::new(), FLOWS.saturating_sub(recorded.len()));
+        let mut changes = Vec::new();
+        let mut room = FLOWS.saturating_sub(recorded.len());
         self.0.retain(|pair, average| {
             let most = spec.and_then(|spec| limit(spec, &index, &pair.0, &pair.1)).unwrap_or(0.0);
             let now: f64 = sums.get(pair).copied().unwrap_or(0.0);
@@ -74,7 +75,8 @@ impl TrafficAverages {
 /// A node may lie, and traffic pulls the called service towards its caller. So it counts only where the caller's author could have declared
 /// it: within one namespace, and for a service that the caller uses. Daemons are on every node anyway.
 fn limit(spec: &Spec, index: &ServiceIndex<'_>, caller: &ServiceName, called: &ServiceName) -> Option<f64> {
-    let (one, other) = (spec.services.get(caller)?, spec.mesh_member(called)?);
+    let one = spec.services.get(caller)?;
+    let other = spec.mesh_member(called)?;
     let is_used =
         || one.unit.peers().iter().any(|used| index.find(used, caller.namespace()).is_ok_and(|found| found == called));
     let counts = caller != called && one.namespace == other.namespace && !one.daemon && !other.daemon && is_used();

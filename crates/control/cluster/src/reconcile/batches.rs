@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn removals_come_first_and_no_node_is_divided() {
-        let (mut batches, version) = (PlacementBatches::default(), StateVersion::new(5));
+        let mut batches = PlacementBatches::default();
+        let version = StateVersion::new(5);
         let mut all = vec![batches.begin(changes())];
         assert!(matches!(all[0][0].kind, ChangeKind::Remove { .. }));
         all.extend(std::iter::from_fn(|| {

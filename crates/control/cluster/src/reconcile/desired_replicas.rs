@@ -151,7 +151,8 @@ mod tests {
 
     /// Applies the placement's changes, and returns the nodes of all replicas.
     fn settle(sample: &mut Sample) -> String {
-        let (changes, seen) = (solve(&sample.state, UnjoinedNodes::Absent).changes, sample.state.version);
+        let changes = solve(&sample.state, UnjoinedNodes::Absent).changes;
+        let seen = sample.state.version;
         if !changes.is_empty() {
             assert!(changes.iter().all(|change| !matches!(change.kind, ChangeKind::Move { .. })), "{changes:?}");
             sample.done(Command::Place { at: time(0), seen, changes });

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn an_agent_with_another_folder_neither_gets_nor_gives_up_what_the_one_before_may_still_run() {
-        let (mut sample, mut seen) = (removed(), Observations::new(time(0)));
+        let mut sample = removed();
+        let mut seen = Observations::new(time(0));
         let hear = |sample: &Sample, seen: &mut Observations, agent: u64, now| {
             let generation = GenerationNumber::new(sample.generation("n1"));
             let report =
@@ -164,7 +165,8 @@ mod tests {
     #[test]
     fn what_is_promised_is_never_longer_than_what_is_waited_for() {
         let sample = removed();
-        let (mut seen, config) = (Observations::new(time(0)), Config::default());
+        let mut seen = Observations::new(time(0));
+        let config = Config::default();
         let mut now = 0;
         for gap in [500, 3_000, 500, 9_000, 700, 500] {
             now += gap;

@@ -170,7 +170,8 @@ fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
 
 /// Creates an engine that also knows the outlook.
 fn engine_with(state: &State, outlook: &Outlook) -> (Engine, Placeholders) {
-    let (mut engine, mut placeholders) = (engine(state, UnjoinedNodes::Absent), Placeholders::default());
+    let mut engine = engine(state, UnjoinedNodes::Absent);
+    let mut placeholders = Placeholders::default();
     let Some(spec) = state.spec.as_deref() else { return (engine, placeholders) };
     outlook.price_usage(&mut engine, state, spec);
     let demands = Demands::of(spec);

@@ -163,10 +163,8 @@ impl IncrementalPlanner {
             let (ChangeKind::Place { to }, from) = (&change.kind, &state.placed.get(&change.replica)?.node) else {
                 return None;
             };
-            let (kind, reason) = (
-                ChangeKind::Move { from: from.clone(), to: to.clone() },
-                format!("{from} has no room for its new size"),
-            );
+            let kind = ChangeKind::Move { from: from.clone(), to: to.clone() };
+            let reason = format!("{from} has no room for its new size");
             (to.node != *from && !crowded.contains(&to.node)).then(|| Change {
                 replica: change.replica.clone(),
                 kind,

@@ -108,7 +108,8 @@ mod tests {
             ("gpu", "slots", Amount::Count(1), 10_000),
             ("gpu", "cpu", Amount::Count(0), 5),
         ] {
-            let (resource, with) = (resource.into(), with.into());
+            let resource = resource.into();
+            let with = with.into();
             spec.policy.balance.push(icefield_spec::Balance { resource, with, amount, weight });
         }
         let balance = objective(&spec).balance;

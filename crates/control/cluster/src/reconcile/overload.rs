@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::StateVersion;
-use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_autoscale::overload::{Load, LoadedNode, Relief, most_moves, reliefs};
+use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Cpu, Name, Service, ServiceName, Timestamp};
 
 use super::incremental_planner::IncrementalPlanner;
@@ -68,8 +68,10 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
         good.iter().filter_map(|name| names.binary_search(&name).ok()).collect()
     };
     let change = |relief: Relief| {
-        let (replica, from) = (replicas[relief.from][relief.replica].clone(), names[relief.from].clone());
-        let ([mean, deviation], cpu) = (relief.load.as_cpu(), nodes[relief.from].cpu);
+        let replica = replicas[relief.from][relief.replica].clone();
+        let from = names[relief.from].clone();
+        let [mean, deviation] = relief.load.as_cpu();
+        let cpu = nodes[relief.from].cpu;
         let reason = format!(
             "{from} risks overload: its replicas use {mean} of {cpu} cpu, with a standard deviation of {deviation}"
         );
@@ -92,7 +94,9 @@ fn loaded<'a>(
     cpu: Cpu,
     measured: &[&ServiceName],
 ) -> (LoadedNode, Vec<&'a ReplicaId>) {
-    let (mut services, mut replicas, mut unmeasured) = (Vec::new(), Vec::new(), 0_u64);
+    let mut services = Vec::new();
+    let mut replicas = Vec::new();
+    let mut unmeasured = 0_u64;
     for (replica, _) in state.placed.on_node(node.as_str()) {
         if let Ok(service) = measured.binary_search(&&replica.service) {
             services.push(service);

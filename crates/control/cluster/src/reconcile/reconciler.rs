@@ -265,7 +265,8 @@ mod tests {
             web.unit.ports.insert(name("http"), Port::Dynamic);
         }
         let mut sample = Sample::with(&["n1"], &spec);
-        let (mut seen, mut reconciler) = (Observations::new(time(0)), Reconciler::new());
+        let mut seen = Observations::new(time(0));
+        let mut reconciler = Reconciler::new();
         let mut pass = |sample: &mut Sample, at: u64, foreign_ports: Vec<u16>| {
             seen.heartbeat(&name("n1"), Heartbeat { foreign_ports, ..heartbeat(vec![]) }, time(at));
             for _ in 0..5 {

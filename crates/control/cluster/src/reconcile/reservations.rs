@@ -24,7 +24,8 @@ pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestam
     // Room that is not free would be taken from the replicas that have it.
     let mut taken: BTreeMap<Name, Size> = BTreeMap::new();
     let fits = |own: &&Reservation| {
-        let (room, taken) = (planner.room_on(&own.node), taken.entry(own.node.clone()).or_default());
+        let room = planner.room_on(&own.node);
+        let taken = taken.entry(own.node.clone()).or_default();
         let sum = add(*taken, own.size);
         let fits = sum.cpu <= room.cpu && sum.memory <= room.memory;
         *taken = if fits { sum } else { *taken };

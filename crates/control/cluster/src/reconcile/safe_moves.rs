@@ -119,7 +119,10 @@ impl SafeMoves {
             }
             step.push(one.change);
             match planner.fitting(state, &step) {
-                Some(fitting) => (step, allowed) = (fitting, left),
+                Some(fitting) => {
+                    step = fitting;
+                    allowed = left;
+                }
                 None => {
                     step.pop();
                 }
@@ -142,7 +145,8 @@ impl<K: PartialEq> PendingMoves<K> {
     /// Decides the moves anew, unless they were decided from `from`.
     pub(super) fn update(&mut self, from: K, decide: impl FnOnce() -> Vec<Change>) {
         if self.from.as_ref() != Some(&from) {
-            (self.from, self.changes) = (Some(from), decide());
+            self.from = Some(from);
+            self.changes = decide();
         }
     }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{SizeReason, StateVersion};
-use icefield_placement::ReplicaId;
 use icefield_autoscale::overload::room_to_grow;
+use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
 use super::incremental_planner::IncrementalPlanner;
@@ -27,7 +27,8 @@ pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) ->
         let from = record.wanted_size(unit);
         let is_true = state.placed.get(replica)?.node == *node && state.size_of(replica)?.memory == *limit;
         let to = unit.nearest_size(Size { memory: Bytes::new(limit.get().saturating_mul(2)), ..from });
-        let (service, reason) = (replica.service.clone(), SizeReason::Killed(*limit));
+        let service = replica.service.clone();
+        let reason = SizeReason::Killed(*limit);
         (is_true && from.memory <= *limit && to.memory > from.memory).then_some(SizeChange {
             service,
             from,
@@ -105,7 +106,9 @@ struct GrantRound<'a> {
 
 impl GrantRound<'_> {
     fn grant(&mut self, name: &ServiceName, service: &Service, grants: &mut SizeGrants) {
-        let (state, seen, now) = (self.state, self.seen, self.now);
+        let state = self.state;
+        let seen = self.seen;
+        let now = self.now;
         let Some(record) = state.services.get(name) else { return };
         if state.waiting_for_size(name).next().is_none() {
             grants.insert(name.clone(), Vec::new());
@@ -119,7 +122,8 @@ impl GrantRound<'_> {
         for (index, node, unit) in state.waiting_for_size(name) {
             let replica = ReplicaId::new(name.clone(), index);
             let room = self.nodes.entry(node.clone()).or_insert_with(|| room_on(state, self.planner, node));
-            let (from, wanted) = (record.size_of(index, unit), record.wanted_size(unit));
+            let from = record.size_of(index, unit);
+            let wanted = record.wanted_size(unit);
             let allowed = within(from, wanted, *quota);
             let mut to = within(from, allowed, *room);
             if to.memory != allowed.memory && can_move(service, unit) {
@@ -140,7 +144,8 @@ impl GrantRound<'_> {
                 }
                 *left -= 1;
             }
-            (*room, *quota) = (less_growth(*room, from, to), less_growth(*quota, from, to));
+            *room = less_growth(*room, from, to);
+            *quota = less_growth(*quota, from, to);
             grants.entry(name.clone()).or_default().push((index, to));
         }
     }
@@ -148,7 +153,8 @@ impl GrantRound<'_> {
 
 /// Returns the room that the replicas of a node may grow into.
 fn room_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
-    let (free, declared) = (planner.room_on(node), state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str())));
+    let free = planner.room_on(node);
+    let declared = state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str()));
     Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(state.node_size(&declared).cpu, free.cpu)), ..free }
 }
 

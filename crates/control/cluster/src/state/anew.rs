@@ -65,7 +65,8 @@ mod tests {
             state.begin_anew("s1", at);
             (state.nodes.values().next().unwrap().generation.get(), state.attempts)
         };
-        let (first, second) = (begun(time(1_800_000_000_000)), begun(time(1_800_000_000_000 + HOUR)));
+        let first = begun(time(1_800_000_000_000));
+        let second = begun(time(1_800_000_000_000 + HOUR));
         assert!(second.0 > first.0 + 10_000 && second.1 > first.1 + 1_000, "{first:?} {second:?}");
     }
 }

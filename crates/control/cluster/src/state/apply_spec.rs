@@ -96,8 +96,11 @@ impl State {
 
     /// Puts a spec in force without updating the nodes' plans. Returns the events that the caller must log.
     pub(crate) fn take_up(&mut self, version: StateVersion, at: Timestamp, spec: ResolvedSpec) -> EventBatch {
-        let (spec, mut events) = (spec.into_spec(), EventBatch::new(at));
-        let (revision, services, nodes) = (spec.revision(), spec.services.len() as u64, spec.node_count());
+        let spec = spec.into_spec();
+        let mut events = EventBatch::new(at);
+        let revision = spec.revision();
+        let services = spec.services.len() as u64;
+        let nodes = spec.node_count();
         self.add_to_history(version, at, revision, self.spec.clone().as_deref(), &spec);
         events.add(EventDetails::Spec(SpecEvent::Applied { revision, services, nodes }));
         self.replace_spec(version, Arc::new(spec), events)
@@ -370,7 +373,8 @@ mod tests {
         let before = sample.state.clone();
         match sample.command(Command::Apply { at: time(9), spec: Box::new(other), expect: None }) {
             Applied::Refused(refusal) => {
-                let (cluster, declared) = (name("test"), name("other"));
+                let cluster = name("test");
+                let declared = name("other");
                 assert_eq!(refusal, SpecRefusal::OtherCluster { cluster, declared }.into());
             }
             applied => panic!("{applied:?}"),

@@ -30,7 +30,8 @@ impl State {
     /// Carries out the changes that the declarations allow, and that no user has overtaken.
     pub(super) fn autoscale(&mut self, version: StateVersion, at: Timestamp, changes: Vec<ReplicaChange>) -> Effect {
         let Some(before) = self.spec.clone() else { return Effect::Nothing };
-        let (mut spec, mut events) = (Spec::clone(&before), EventBatch::new(at));
+        let mut spec = Spec::clone(&before);
+        let mut events = EventBatch::new(at);
         for change in changes.into_iter().filter(|change| self.scales.get(&change.service).is_none()) {
             if let Some(service) = spec.services.get_mut(&change.service)
                 && service.autoscale.as_ref().is_some_and(|auto| !auto.recommend && auto.clamp(change.to) == change.to)

@@ -209,7 +209,8 @@ impl State {
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
         asked.progress = SwitchProgress::Draining { uncordon: asked.progress.uncordons() || !known.draining };
-        (asked.since, known.draining) = (at, true);
+        asked.since = at;
+        known.draining = true;
         self.log(at, system(&node, SystemEvent::Draining));
         Ok(Effect::Basis)
     }
@@ -219,7 +220,8 @@ impl State {
         let asked = of(record, &node)?;
         let proven = asked.system.clone();
         let uncordoned = asked.progress.uncordons();
-        (asked.progress, asked.since) = (SwitchProgress::Proven { rebooted: asked.progress.may_reboot() }, at);
+        asked.progress = SwitchProgress::Proven { rebooted: asked.progress.may_reboot() };
+        asked.since = at;
         if let Some(known) = self.nodes.get_mut(&node).filter(|_| uncordoned) {
             known.draining = false;
         }
@@ -231,7 +233,9 @@ impl State {
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let uncordon = asked.progress.uncordons();
-        (asked.progress, asked.held, asked.since) = (asked.progress.uncordoned(), true, at);
+        asked.progress = asked.progress.uncordoned();
+        asked.held = true;
+        asked.since = at;
         if let Some(known) = self.nodes.get_mut(&node).filter(|_| uncordon) {
             known.draining = false;
         }

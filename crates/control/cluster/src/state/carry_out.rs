@@ -55,7 +55,8 @@ impl State {
         self.bound_events(last_event, clock_error);
         if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
             if lasting != self.scales {
-                (self.scales, self.version) = (lasting, version);
+                self.scales = lasting;
+                self.version = version;
             }
             if let Some(rollback) = release.as_ref().filter(|release| release.declaration.withdraws)
                 && matches!(applied, Applied::Done(_))

@@ -38,7 +38,8 @@ impl State {
     pub(super) fn grade_clocks(&mut self, at: Timestamp, changes: BTreeMap<Name, Option<ClockGrade>>) -> Effect {
         let required: BTreeSet<Nanos> = self.spec.iter().flat_map(|spec| spec.required_clocks()).collect();
         let refused = |grade: ClockGrade| required.iter().filter(|most| ClockGrade::Within(**most) < grade).count();
-        let (mut events, mut effect) = (EventBatch::new(at), Effect::Nothing);
+        let mut events = EventBatch::new(at);
+        let mut effect = Effect::Nothing;
         for (node, grade) in changes {
             let Some(record) = self.nodes.get_mut(&node).filter(|record| record.clock != grade) else { continue };
             let [old, new] = [std::mem::replace(&mut record.clock, grade), grade]

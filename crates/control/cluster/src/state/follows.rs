@@ -67,7 +67,8 @@ impl State {
                 status.turn = Some(Turn { id: turn, until: at + Turn::LEASE });
             }
             RoundStep::Report { turn, report, .. } if holder == Some(turn) => {
-                (status.turn, status.report) = (None, Some(report))
+                status.turn = None;
+                status.report = Some(report)
             }
             RoundStep::Report { .. } => return Err(GitRefusal::LostTurn),
         }
@@ -97,7 +98,8 @@ mod tests {
             |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Refused(_));
         let claim = |turn| RoundStep::Claim { declaration: None, turn };
         let report = |turn| {
-            let (outcome, details) = (FollowOutcome::InSync, Vec::new());
+            let outcome = FollowOutcome::InSync;
+            let details = Vec::new();
             let report = FollowReport {
                 at: time(0),
                 outcome,

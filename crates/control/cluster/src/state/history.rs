@@ -35,7 +35,8 @@ impl State {
                 self.history.remove(oldest);
             }
         }
-        let (scaled_to, by) = (None, None);
+        let scaled_to = None;
+        let by = None;
         self.history.push_back(HistoryEntry {
             version,
             revision,

@@ -71,8 +71,11 @@ impl State {
                 };
                 let was_lost = last.outcome.is_some();
                 let outcome = if succeeded { AttemptOutcome::Succeeded } else { AttemptOutcome::Failed };
-                (last.outcome, last.ended) = (Some(outcome), Some(at));
-                (last.exit_code, last.took, last.message) = (exit_code, took, message.clone());
+                last.outcome = Some(outcome);
+                last.ended = Some(at);
+                last.exit_code = exit_code;
+                last.took = took;
+                last.message = message.clone();
                 let replica = ReplicaId::new(name.clone(), attempt);
                 self.give_up(version, &replica);
                 let summary = message.unwrap_or_else(|| outcome.to_string());
@@ -124,7 +127,8 @@ impl State {
         let Some(record) = self.jobs.get_mut(name) else { return };
         let Some(run) = &mut record.run else { return };
         if let Some(open) = run.attempts.last_mut().filter(|last| last.outcome.is_none()) {
-            (open.outcome, open.ended) = (Some(AttemptOutcome::Stopped), Some(at));
+            open.outcome = Some(AttemptOutcome::Stopped);
+            open.ended = Some(at);
         }
         let number = run.number;
         record.end(outcome, reason.clone(), at);
@@ -155,7 +159,8 @@ impl State {
         let last = record.run.as_mut().and_then(|run| run.attempts.last_mut());
         let open = last.filter(|last| last.index == replica.index && last.outcome.is_none());
         if let Some(open) = open {
-            (open.outcome, open.ended) = (Some(AttemptOutcome::Lost), Some(at));
+            open.outcome = Some(AttemptOutcome::Lost);
+            open.ended = Some(at);
             open.message = Some(reason.to_owned());
             let retries = self.spec.as_ref().and_then(|spec| spec.jobs.get(name)).map_or(0, |job| job.retries);
             self.fail_attempt(at, name, &format!("{replica} was lost: {reason}"), retries);
@@ -286,7 +291,8 @@ mod tests {
         let attempt = &sample.state.jobs["shop/move"].run.as_ref().unwrap().attempts[0];
         assert_eq!((attempt.outcome, attempt.node.as_ref()), (Some(AttemptOutcome::Lost), Some(&name("n1"))));
         assert_eq!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run shop/move/0");
-        let (at, reason) = (6, "it has stopped it".into());
+        let at = 6;
+        let reason = "it has stopped it".into();
         sample.done(Command::Release { at: time(at), replica: replica("shop/move/0"), node: name("n1"), reason });
         sample.done(step(JobStep::Attempt { run: 1 }));
         assert_eq!(refusal(sample.command(ended(0, true))), "shop/move/0 has ended already", "the next one has begun");

@@ -144,7 +144,9 @@ impl JobRecord {
         if outcome == RunOutcome::Succeeded {
             self.succeed(run.revision);
         }
-        (run.outcome, run.message, run.ended) = (Some(outcome), message, Some(at));
+        run.outcome = Some(outcome);
+        run.message = message;
+        run.ended = Some(at);
         self.history.push_back(run);
         while self.history.len() > HISTORY {
             self.history.pop_front();

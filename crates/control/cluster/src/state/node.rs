@@ -79,8 +79,10 @@ impl State {
             let replicas = on_it as u64;
             return Err(NodeRefusal::NotDrained { node: node.clone(), draining, replicas }.into());
         }
-        (record.removed, record.lost) = (true, true);
-        (record.cordoned, record.draining) = (false, false);
+        record.removed = true;
+        record.lost = true;
+        record.cordoned = false;
+        record.draining = false;
         self.unreachable.remove(node);
         self.forget_node_of_bases(node);
         if !self.trust.is_empty() {

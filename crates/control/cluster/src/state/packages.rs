@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn packages_stay_as_long_as_something_can_go_back_to_them() {
         let path = |letter: &str| -> StorePath {
-            let (hash, rest) = (letter.repeat(32), letter.repeat(20));
+            let hash = letter.repeat(32);
+            let rest = letter.repeat(20);
             format!("{}/{hash}-{rest}", StorePath::PACKAGES).parse().unwrap()
         };
         let with = |letter: &str| {

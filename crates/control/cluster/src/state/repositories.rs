@@ -162,7 +162,9 @@ mod tests {
         turn: u64,
         step: RepositoryStep,
     ) -> Result<(), String> {
-        let (name, by, change) = (name.parse().unwrap(), by.to_owned(), RepositoryChange { turn, step });
+        let name = name.parse().unwrap();
+        let by = by.to_owned();
+        let change = RepositoryChange { turn, step };
         match sample.command(Command::Repository { at: time(at), name, by, change }) {
             Applied::Refused(refusal) => Err(refusal.to_string()),
             _ => Ok(()),
@@ -183,7 +185,8 @@ mod tests {
 
     #[test]
     fn only_the_first_push_moves_a_branch_and_a_dead_one_loses_its_place() {
-        let (sample, shop) = (&mut Sample::default(), ("shop", "user sam"));
+        let sample = &mut Sample::default();
+        let shop = ("shop", "user sam");
         for turn in [1, 2, 3, 1] {
             step(sample, 0, shop, turn, RepositoryStep::Enter).unwrap();
         }

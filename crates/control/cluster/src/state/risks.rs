@@ -21,7 +21,8 @@ impl State {
 
     /// Records the risks of nodes; `None` ends one.
     pub(super) fn set_risks(&mut self, at: Timestamp, changes: BTreeMap<Name, Option<Risk>>) -> Effect {
-        let (mut events, mut effect) = (EventBatch::new(at), Effect::Nothing);
+        let mut events = EventBatch::new(at);
+        let mut effect = Effect::Nothing;
         for (node, risk) in changes {
             let before = match risk.filter(|_| self.nodes.contains_key(&node)) {
                 Some(risk) => self.risks.insert(node.clone(), risk),

@@ -132,7 +132,9 @@ impl Rollout {
 
     /// Enters another phase.
     pub(super) fn turn(&mut self, phase: RolloutPhase, at: Timestamp) {
-        (self.phase, self.since, self.stepped) = (phase, at, at);
+        self.phase = phase;
+        self.since = at;
+        self.stepped = at;
     }
 
     /// Starts the way back to the good revision. Additional replicas that serve stay for now.

@@ -88,7 +88,8 @@ impl ServiceRecord {
             }
             self.previous = self.earlier.pop_back();
         }
-        (self.good, self.target) = (Some(to), to);
+        self.good = Some(to);
+        self.target = to;
     }
 
     /// Creates the record of a service that is declared for the first time.
@@ -259,7 +260,8 @@ impl ServiceRecord {
         if self.rollout.is_over() {
             self.rollout.state = RolloutState::Done;
         } else {
-            (self.rollout.state, self.rollout.ended) = (RolloutState::Progressing, None);
+            self.rollout.state = RolloutState::Progressing;
+            self.rollout.ended = None;
         }
     }
 

@@ -124,7 +124,8 @@ impl State {
 
     /// Carries out the changes that the declarations allow, and that no other change has overtaken.
     pub(super) fn resize(&mut self, at: Timestamp, changes: Vec<SizeChange>) -> Effect {
-        let (mut events, mut effect) = (EventBatch::new(at), Effect::Nothing);
+        let mut events = EventBatch::new(at);
+        let mut effect = Effect::Nothing;
         for change in changes {
             if let Some(record) = self.services.get_mut(&change.service)
                 && let Some(unit) = record.target_unit().cloned()
@@ -163,7 +164,9 @@ impl State {
         self.check_basis(seen)?;
         let mut nodes = BTreeSet::new();
         for (service, sizes) in grants {
-            let (sizes, mut granted, mut restarts) = (BTreeMap::from_iter(sizes), Vec::new(), Vec::new());
+            let sizes = BTreeMap::from_iter(sizes);
+            let mut granted = Vec::new();
+            let mut restarts = Vec::new();
             for (index, node, unit) in self.waiting_for_size(&service) {
                 let (Some(to), Some(record)) = (sizes.get(&index), self.services.get(&service)) else { continue };
                 granted.push((index, *to));
@@ -172,7 +175,10 @@ impl State {
             }
             self.change_sizes(&service, |sizes| sizes.granted.extend(granted));
             if self.waiting_for_size(&service).next().is_none() {
-                self.change_sizes(&service, |sizes| (sizes.usual, sizes.granted) = (sizes.wanted, BTreeMap::new()));
+                self.change_sizes(&service, |sizes| {
+                    sizes.usual = sizes.wanted;
+                    sizes.granted = BTreeMap::new();
+                });
             }
             self.renew(version, at, &service, &restarts);
         }

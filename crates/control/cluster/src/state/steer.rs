@@ -201,7 +201,8 @@ mod tests {
     #[test]
     fn only_what_is_kept_can_be_gone_back_to() {
         let mut sample = gone_through(&["a", "b", "c", "d", "e", "f", "g"]);
-        let (kept, gone) = (["f", "e", "d", "c", "b"].map(revision), revision("a").short());
+        let kept = ["f", "e", "d", "c", "b"].map(revision);
+        let gone = revision("a").short();
         assert_eq!(ways(&sample), kept);
         let list = kept.iter().map(Revision::short).collect::<Vec<_>>().join(", ");
         let refused = format!("the revision {gone} of web is not kept; kept are {list}");

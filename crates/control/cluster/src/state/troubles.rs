@@ -103,8 +103,8 @@ mod tests {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let full = TroubleKind::FullDisk(FullDisk::new(5 << 20, "/data".as_ref()));
         let step = |at, trouble: &Trouble, step| Command::Trouble { at, trouble: trouble.clone(), step };
-        let (silent, disk) =
-            (trouble("server/s2", TroubleKind::Silent, time(1_000)), trouble("node/n1", full, time(2_000)));
+        let silent = trouble("server/s2", TroubleKind::Silent, time(1_000));
+        let disk = trouble("node/n1", full, time(2_000));
         sample.done(step(time(6_000), &disk, TroubleStep::Begin));
         assert_eq!(
             sample.last_message(),

@@ -173,7 +173,8 @@ mod tests {
 
     /// Builds zones from `(name, number of nodes, number of nodes that have the closure)`.
     fn distribution(zones: &[(&str, usize, usize)]) -> ClosureDistribution {
-        let (mut distribution, mut number) = (ClosureDistribution::default(), 0);
+        let mut distribution = ClosureDistribution::default();
+        let mut number = 0;
         for (zone, nodes, having) in zones {
             let mut line: Vec<_> = (0..*nodes).map(|at| candidate(at >= *having, number + at)).collect();
             number += nodes;
@@ -196,7 +197,8 @@ mod tests {
     fn a_fleet_that_has_nothing_gets_it_from_elsewhere_once() {
         let distribution = distribution(&[("a", 400, 0), ("b", 400, 0), ("c", 200, 0)]);
         let mut children: BTreeMap<Name, usize> = BTreeMap::new();
-        let (mut roots, mut across) = (0, 0);
+        let mut roots = 0;
+        let mut across = 0;
         for (node, (zone, _)) in &distribution.place {
             let above = distribution.peers_for(node);
             assert!(above.len() <= MOST && above.iter().all(|peer| peer.node != *node));

@@ -45,7 +45,8 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     }
     let known = before.workloads();
     for name in after.workloads().into_iter().filter(|name| known.contains(name)) {
-        let (old, new) = (before.declared_by.get(name), after.declared_by.get(name));
+        let old = before.declared_by.get(name);
+        let new = after.declared_by.get(name);
         if old != new {
             let reason = format!("from {} to {}", DeclarationName::describe(old), DeclarationName::describe(new));
             changes.push(change("owner of", name, "update", reason));

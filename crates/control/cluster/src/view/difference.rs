@@ -164,7 +164,8 @@ fn cut(text: &str, same: usize) -> String {
 
 /// Returns the lines from the first to the last that differ, old ones with `-` and new ones with `+`.
 fn changed_lines(old: &str, new: &str) -> Vec<String> {
-    let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
+    let old: Vec<&str> = old.lines().collect();
+    let new: Vec<&str> = new.lines().collect();
     let start = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
     let old = &old[start..];
     let new = &new[start..];
@@ -195,7 +196,8 @@ mod tests {
     use crate::state::sample::{name, service};
 
     fn old_and_new(change: impl FnOnce(&mut Service)) -> [String; 2] {
-        let (old, mut new) = (service("a", 2), service("a", 2));
+        let old = service("a", 2);
+        let mut new = service("a", 2);
         change(&mut new);
         let old_and_new = |old, new| fields(old, new).iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
         [old_and_new(&old, &new), old_and_new(&new, &old)]
@@ -221,7 +223,8 @@ mod tests {
         let long = |end: &str| format!("{}{end}{}", "a".repeat(200), "b".repeat(200));
         let [old, new] = ["X", "Y"].map(|end| Value::from(long(end)));
         let change = change("env.LONG", Some(&old), Some(&new));
-        let (old, new) = (change.old.unwrap(), change.new.unwrap());
+        let old = change.old.unwrap();
+        let new = change.new.unwrap();
         assert_eq!((old.chars().count(), old.find('X').is_some(), new.find('Y').is_some()), (WIDTH + 2, true, true));
         let lines = changed_lines(&format!("a\n{}\nb", long("X")), &format!("a\n{}\nb", long("Y")));
         assert!(lines.len() == 2 && lines[0].contains('X') && lines[1].contains('Y'), "{lines:?}");

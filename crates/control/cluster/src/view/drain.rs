@@ -88,7 +88,8 @@ mod tests {
         let mut declared = spec(&NODES, &[("web", "web", 1), ("api", "api", 1)]);
         for (service, cpu, priority) in [("web", "3", 10), ("api", "3", 0)] {
             let service = declared.services.get_mut(service).unwrap();
-            (service.unit.cpu, service.priority) = (cpu.parse().unwrap(), priority);
+            service.unit.cpu = cpu.parse().unwrap();
+            service.priority = priority;
         }
         let mut sample = Sample::with(&NODES, &declared);
         sample.place("web/0", "n1");

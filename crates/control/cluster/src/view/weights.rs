@@ -47,7 +47,8 @@ fn canary_shares(state: &State, service: &ServiceName, endpoints: &[Endpoint]) -
         return None;
     }
     let share = f64::from(percent.min(100)) / 100.0;
-    let (new, old) = (share / canaries as f64, (1.0 - share) / (endpoints.len() - canaries) as f64);
+    let new = share / canaries as f64;
+    let old = (1.0 - share) / (endpoints.len() - canaries) as f64;
     Some(endpoints.iter().map(|endpoint| if is_canary(endpoint) { new } else { old }).collect())
 }
 

@@ -71,7 +71,10 @@ impl Agent {
     /// Restarts the agent. Its processes run on.
     pub(crate) fn restart(&mut self) {
         self.started += 1;
-        (self.message, self.reported, self.known, self.fence) = (None, None, false, 0);
+        self.message = None;
+        self.reported = None;
+        self.known = false;
+        self.fence = 0;
     }
 
     /// Advances the node to `now`: processes go on, and their supervisors kill singletons whose time is over.

@@ -63,7 +63,8 @@ fn a_replica_follows_the_good_clocks_of_nodes_with_a_source() {
 
 #[test]
 fn a_clock_that_wavers_loses_its_replicas_each_time_but_gets_them_back_only_a_few_times() {
-    let (mut world, mut returns) = (world(), 0);
+    let mut world = world();
+    let mut returns = 0;
     for _ in 0..30 {
         grade(&mut world, "n1", Some(500));
         returns += usize::from(node(&world).is_some());

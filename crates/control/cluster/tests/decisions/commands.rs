@@ -71,7 +71,8 @@ fn command() -> impl Strategy<Value = Command> {
                 .filter_map(|(text, version, replicas)| Some((text, service(VERSIONS.get(version)?, replicas))));
             let mut spec = spec(nodes, &services.collect::<Vec<_>>());
             if let Some(web) = spec.services.get_mut("web") {
-                (web.update.kind, web.update.max_surge) = (kind, 2);
+                web.update.kind = kind;
+                web.update.max_surge = 2;
             }
             let expect = expect.map(|(spec, basis)| ExpectedState { spec, basis: basis.map(StateVersion::new) });
             Command::Apply { at: at(1), spec: Box::new(spec), expect }

@@ -40,7 +40,8 @@ fn status_and_explanations_know_of_it() {
 fn a_node_that_returns_within_its_lease_keeps_its_processes_also_under_a_new_leader() {
     for changes_leader in [false, true] {
         let mut world = World::settled(&web(3, "v1", 3));
-        let (placement, hash) = (world.state.placed.placement().clone(), world.state.nodes["n1"].hash);
+        let placement = world.state.placed.placement().clone();
+        let hash = world.state.nodes["n1"].hash;
         cut(&mut world, "n1");
         assert_ne!(*world.state.placed.placement(), placement);
         if changes_leader {

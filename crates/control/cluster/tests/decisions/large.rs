@@ -16,7 +16,8 @@ fn crowded() -> World {
 
 #[test]
 fn a_placement_that_was_prepared_without_the_observations_is_the_same() {
-    let (mut world, mut reconciler) = (crowded(), Reconciler::new());
+    let mut world = crowded();
+    let mut reconciler = Reconciler::new();
     let inputs = reconciler.needs_preparation(&world.state, &world.seen).unwrap();
     reconciler.prepare(&world.state, &inputs);
     assert!(reconciler.needs_preparation(&world.state, &world.seen).is_none());
@@ -28,7 +29,8 @@ fn a_placement_that_was_prepared_without_the_observations_is_the_same() {
 
 #[test]
 fn large_rollouts_that_wait_leave_others_their_turn() {
-    let (mut world, mut reconciler) = (crowded(), Reconciler::new());
+    let mut world = crowded();
+    let mut reconciler = Reconciler::new();
     assert_eq!(world.state.services["z"].rollout.state, RolloutState::Progressing);
     for _ in 0..5 {
         let now = world.time();

@@ -34,7 +34,8 @@ pub(crate) struct Process {
 impl Process {
     pub(crate) fn start(unit: &Unit, index: u32, restart: u64, fence: Option<u64>, now: u64) -> Self {
         let version = unit.run.command()[1].clone();
-        let (revision, state) = (unit.revision(), ReplicaState::Starting);
+        let revision = unit.revision();
+        let state = ReplicaState::Starting;
         Self {
             revision,
             restart,

@@ -84,11 +84,13 @@ fn full_nodes_swap_at_once_or_not_at_all() {
         replicas.find(|replica| world.node_of(replica) == Some(name(node))).unwrap()
     };
     let mut world = World::settled(&full());
-    let (api, web) = (on(&world, "api", "n1"), on(&world, "web", "n2"));
+    let api = on(&world, "api", "n1");
+    let web = on(&world, "web", "n2");
     start(&mut world, &[(&api, "n2"), (&web, "n1")]);
     assert_eq!(end(&mut world), "done: 2 moves");
     // Both replicas of the same service would be unavailable at once.
-    let (one, other) = (on(&world, "web", "n1"), on(&world, "web", "n2"));
+    let one = on(&world, "web", "n1");
+    let other = on(&world, "web", "n2");
     start(&mut world, &[(&one, "n2"), (&other, "n1")]);
     let reported = end(&mut world);
     assert_eq!(reported, "ended with 2 of 2 moves undone: there is no room to move them one after the other");

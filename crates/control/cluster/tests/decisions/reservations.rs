@@ -98,7 +98,8 @@ fn a_reservation_ends_at_its_time() {
 #[test]
 fn no_running_replica_stays_down_for_a_reservation() {
     let mut world = reserved();
-    let (reserved, lost) = (world.status().reservations[0].node.clone(), world.node_of("web/0").unwrap());
+    let reserved = world.status().reservations[0].node.clone();
+    let lost = world.node_of("web/0").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();
     world.until(60_000, |world| world.node_of("web/0").as_ref() == Some(&reserved));
     assert!(has_said(&world, "given up: a running replica needs a node"), "{:?}", world.messages());

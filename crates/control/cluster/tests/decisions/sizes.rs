@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use icefield_api::SizeReason;
+use icefield_autoscale::overload::Load;
 use icefield_cluster::state::SizeChange;
 use icefield_cluster::{Applied, Command};
-use icefield_autoscale::overload::Load;
 use icefield_spec::{Autoscale, Autosize, Bounds, Bytes, Cpu, Millis, Port, Prefer, Quota, Rules, Service, Size, Spec};
 use proptest::prelude::*;
 
@@ -20,7 +20,8 @@ fn size(millis: u64, mebibytes: u64) -> Size {
 }
 
 fn auto(mut service: Service) -> Service {
-    let (min, max) = (size(10, 16), size(4_000, 8_192));
+    let min = size(10, 16);
+    let max = size(4_000, 8_192);
     let cpu = Some(Bounds { min: min.cpu, max: max.cpu, recommend: false });
     let memory = Some(Bounds { min: min.memory, max: max.memory, recommend: false });
     service.unit.autosize = Some(Autosize { cpu, memory, day: Autoscale::DAY });
@@ -44,7 +45,8 @@ fn sizes(world: &World) -> Vec<Size> {
 
 /// Returns a cluster with two nodes, in which all replicas of `declared` are on n1.
 fn crowded(declared: &Spec) -> World {
-    let (mut world, mut first) = (World::new(2), declared.clone());
+    let mut world = World::new(2);
+    let mut first = declared.clone();
     first.nodes.remove("n2");
     for spec in [&first, declared] {
         world.apply(spec);
@@ -109,8 +111,10 @@ fn the_room_of_a_replica_that_fits_nowhere_else_draws_no_other() {
         service.unit.memory = size(0, mebibytes).memory;
         service
     };
-    let (web, api) = (sized(auto(service("v1", 1)), "n1", 64), sized(auto(service("v1", 1)), "n2", 4_096));
-    let (first, second) = (sized(service("v1", 1), "n1", 6_000), sized(service("v1", 1), "n2", 1_000));
+    let web = sized(auto(service("v1", 1)), "n1", 64);
+    let api = sized(auto(service("v1", 1)), "n2", 4_096);
+    let first = sized(service("v1", 1), "n1", 6_000);
+    let second = sized(service("v1", 1), "n2", 1_000);
     let mut world = World::settled(&spec(2, &[("web", web), ("api", api), ("first", first), ("second", second)]));
     want(&mut world, "api", size(500, 8_192));
     want(&mut world, "web", size(500, 4_000));

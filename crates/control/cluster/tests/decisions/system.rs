@@ -36,10 +36,13 @@ impl System {
         let report = &mut self.report;
         if report.asked != wanted.asked {
             let is_there = report.running.as_ref() == Some(&wanted.path);
-            (report.asked, report.system, report.generation) = (wanted.asked, Some(wanted.path.clone()), generation);
+            report.asked = wanted.asked;
+            report.system = Some(wanted.path.clone());
+            report.generation = generation;
             report.message = Default::default();
             report.state = if is_there { SystemState::Active } else { SystemState::Fetching };
-            (self.since, self.before) = (now, report.running.clone());
+            self.since = now;
+            self.before = report.running.clone();
             return;
         }
         let is = |word: &str| wanted.path.as_str().contains(word);
@@ -62,6 +65,7 @@ impl System {
             }
             _ => return,
         };
-        (report.state, self.since) = (next, now);
+        report.state = next;
+        self.since = now;
     }
 }

@@ -45,7 +45,8 @@ fn recorded(world: &World) -> Vec<(&str, u64)> {
 
 #[test]
 fn rates_are_summed_and_recorded_rarely_and_end_with_the_traffic() {
-    let (mut world, mut averages) = (World::settled(&talking(2, true)), TrafficAverages::default());
+    let mut world = World::settled(&talking(2, true));
+    let mut averages = TrafficAverages::default();
     let of_two_nodes = [flow("api", 10 * MIB), flow("api", 10 * MIB)];
     assert!(measure(&mut world, &mut averages, &of_two_nodes, 200) < 10);
     assert!(matches!(recorded(&world)[..], [("api", 13..=20)]), "{:?}", recorded(&world));
@@ -58,7 +59,8 @@ fn rates_are_summed_and_recorded_rarely_and_end_with_the_traffic() {
 
 #[test]
 fn a_node_can_claim_only_a_bounded_rate_with_services_that_its_replicas_use() {
-    let (mut world, mut averages) = (World::settled(&talking(2, true)), TrafficAverages::default());
+    let mut world = World::settled(&talking(2, true));
+    let mut averages = TrafficAverages::default();
     measure(&mut world, &mut averages, &["api", "vault", "web", "nothing"].map(|to| flow(to, u64::MAX)), 200);
     assert!(matches!(recorded(&world)[..], [("api", 42..=64)]), "{:?}", recorded(&world));
     world.apply(&talking(2, false));

@@ -267,7 +267,9 @@ impl World {
 
     /// Resets the counts of the fewest and the most replicas of "web".
     pub(crate) fn count_anew(&mut self) {
-        (self.fewest, self.fewest_known, self.most_placed) = (usize::MAX, usize::MAX, 0);
+        self.fewest = usize::MAX;
+        self.fewest_known = usize::MAX;
+        self.most_placed = 0;
     }
 
     /// Returns how many replicas of "web" discovery knows.

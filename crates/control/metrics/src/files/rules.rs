@@ -62,7 +62,8 @@ impl Declared<'_> {
         match self.requests() {
             None => down.to_owned(),
             Some(requests) => {
-                let (good, all) = (requests.good(self.objective.latency, window), requests.all(window));
+                let good = requests.good(self.objective.latency, window);
+                let all = requests.all(window);
                 format!("1 - (1 - {down}) * ({good} / ({all} > 0) or vector(1))")
             }
         }
@@ -87,7 +88,8 @@ impl Declared<'_> {
             );
         };
         record("slo_down", &self.down());
-        let (rules, budget) = (burn_rules(objective), objective.budget());
+        let rules = burn_rules(objective);
+        let budget = objective.budget();
         let windows: BTreeSet<u32> =
             rules.iter().flat_map(|rule| rule.windows.map(|seconds| seconds.max(60))).collect();
         for window in windows.into_iter().map(window).chain([self.whole_window()]) {

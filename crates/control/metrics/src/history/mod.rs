@@ -170,8 +170,10 @@ impl History {
     /// Returns the points of a subject in the `seconds` before `now`: fine ones for up to a day, and otherwise coarse ones.
     pub fn read(&self, subject: &str, seconds: u32, now: u32) -> Result<Points> {
         let reading = self.database.begin_read()?;
-        let (chunks, blocks) = (reading.open_table(CHUNKS)?, reading.open_table(BLOCKS)?);
-        let (from, mut parts) = (now.saturating_sub(seconds), Vec::new());
+        let chunks = reading.open_table(CHUNKS)?;
+        let blocks = reading.open_table(BLOCKS)?;
+        let from = now.saturating_sub(seconds);
+        let mut parts = Vec::new();
         for tier in [if seconds <= DAY { Tier::Fine } else { Tier::Coarse }, Tier::Step] {
             for block in blocks.range(tier.since(from))? {
                 parts.extend(chunk(&chunks, block?.0.value(), subject)?);
@@ -209,7 +211,8 @@ impl History {
     /// Returns about a megabyte of the chunks of a block, for the subjects after `after`.
     pub fn page(&self, key: u64, after: &str) -> Result<Vec<(String, Vec<u8>)>> {
         let chunks = self.database.begin_read()?.open_table(CHUNKS)?;
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for entry in chunks.range((Bound::Excluded((key, after)), Bound::Unbounded))? {
             let (name, chunk) = entry?;
             if name.value().0 != key || bytes > 1 << 20 {

@@ -116,7 +116,8 @@ impl Points {
 
     fn decode_plain(mut rest: &[u8]) -> Option<Self> {
         let mut number = || rest.split_off(..4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
-        let (rows, width) = (number()? as usize, number()? as usize);
+        let rows = number()? as usize;
+        let width = number()? as usize;
         let times: Vec<Interval> = (0..rows).map(|_| number().zip(number())).collect::<Option<_>>()?;
         let count = rows.checked_mul(width)?;
         let (names, values) = rest.split_at_checked(rest.len().checked_sub(count.checked_mul(4)?)?)?;
@@ -135,11 +136,17 @@ pub fn is_count(name: &str) -> bool {
 }
 
 fn combine<'a>(name: &str, rows: impl Iterator<Item = (&'a Interval, f32)>) -> Option<f64> {
-    let (mut sum, mut weighted, mut weight, mut largest) = (0.0, 0.0, 0.0, f64::MIN);
+    let mut sum = 0.0;
+    let mut weighted = 0.0;
+    let mut weight = 0.0;
+    let mut largest = f64::MIN;
     for ((_, seconds), value) in rows.filter(|(_, value)| !value.is_nan()) {
-        let (value, seconds) = (f64::from(value), f64::from(*seconds));
-        (sum, weighted, weight, largest) =
-            (sum + value, weighted + value * seconds, weight + seconds, largest.max(value));
+        let value = f64::from(value);
+        let seconds = f64::from(*seconds);
+        sum += value;
+        weighted += value * seconds;
+        weight += seconds;
+        largest = largest.max(value);
     }
     (weight > 0.0).then(|| match name {
         _ if is_count(name) => sum,

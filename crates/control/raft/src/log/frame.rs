@@ -74,7 +74,8 @@ impl Frame {
         while let Some(frame) = Self::parse(bytes, at)
             && next.is_none_or(|next| frame.number == next)
         {
-            (at, next) = (frame.end(), Some(frame.number + 1));
+            at = frame.end();
+            next = Some(frame.number + 1);
             frames.push(frame);
         }
         let next = next.unwrap_or_default();
@@ -101,7 +102,8 @@ mod tests {
 
     /// Returns a file with three frames and free space behind them, and the offsets at which the frames end.
     fn file() -> (Vec<u8>, Vec<usize>) {
-        let (mut file, mut ends) = (Vec::new(), Vec::new());
+        let mut file = Vec::new();
+        let mut ends = Vec::new();
         for (number, body) in [(7, &b"first"[..]), (8, b""), (9, b"the third")] {
             file.extend(Frame::encode(number, body).unwrap());
             ends.push(file.len());

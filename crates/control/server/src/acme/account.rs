@@ -55,6 +55,7 @@ async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesRe
     let request = app.monitoring.outside.request(head.method, &head.uri.to_string()).await?;
     let answer = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
     let (mut parts, ()) = hyper::Response::new(()).into_parts();
-    (parts.status, parts.headers) = (answer.status(), answer.headers().clone());
+    parts.status = answer.status();
+    parts.headers = answer.headers().clone();
     Ok(BytesResponse { parts, body: Box::new(read_body(answer, MAX_ANSWER).await?) })
 }

@@ -40,7 +40,8 @@ impl HostOrder {
         }
         let challenge =
             authorization.challenge(kind(acme)).ok_or(AcmeError::Unexpected("does not offer this challenge"))?;
-        let (answer, mut record) = (challenge.key_authorization(), None);
+        let answer = challenge.key_authorization();
+        let mut record = None;
         match acme.challenge {
             AcmeChallenge::Http => {
                 issued.http.insert(challenge.token.clone(), answer.as_str().into());
@@ -117,6 +118,7 @@ const fn kind(acme: &Acme) -> ChallengeType {
 fn renewal_time(chain: &str) -> Option<Timestamp> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(chain.as_bytes()).ok()?;
     let validity = pem.parse_x509().ok()?.validity().clone();
-    let (begins, ends) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let begins = validity.not_before.timestamp();
+    let ends = validity.not_after.timestamp();
     Some(Timestamp::from_millis(u64::try_from(begins + (ends - begins) * 2 / 3).ok()? * 1_000))
 }

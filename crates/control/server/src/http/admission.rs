@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn one_kind_does_not_starve_another() {
-        let (admission, anyone) = (Admission::new(), Arc::new(Requester::Trusted));
+        let admission = Admission::new();
+        let anyone = Arc::new(Requester::Trusted);
         let all = (0..request_limit(RequestKind::Compute).total)
             .map(|_| admit(&admission, RequestKind::Compute, &anyone).unwrap());
         let mut held: Vec<Admitted> = all.collect();
@@ -188,7 +189,8 @@ mod tests {
 
     #[test]
     fn answers_that_are_not_taken_count_for_who_asked() {
-        let (admission, [vera, adam]) = (Admission::new(), ["vera", "adam"].map(user));
+        let admission = Admission::new();
+        let [vera, adam] = ["vera", "adam"].map(user);
         let ask = |kind, requester, bytes: usize| {
             let admitted = admit(&admission, kind, requester)?;
             Ok::<_, Failure>(admission.charge_until_sent(admitted, kind, vec![0_u8; bytes].into_response()))
@@ -225,7 +227,8 @@ mod tests {
 
     #[test]
     fn bodies_are_bounded_for_each_who_sends_them() {
-        let (admission, [vera, adam]) = (Admission::new(), ["vera", "adam"].map(user));
+        let admission = Admission::new();
+        let [vera, adam] = ["vera", "adam"].map(user);
         let largest = body_limit(BodySize::Large);
         let mut large = admission.body(BodyBudget::Known, &vera);
         for bytes in [1, 1 << 20, largest] {

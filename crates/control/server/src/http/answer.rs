@@ -88,7 +88,8 @@ mod tests {
         let whole: Vec<u8> = (0..MAX_CHUNK * 2 + 7).map(|at| at as u8).collect();
         let share = shares.take(&Arc::new(Requester::Trusted), 1).unwrap();
         let mut body = ChargedBody::body(Body::from(whole.clone()), share);
-        let (mut came, mut pieces) = (Vec::new(), 0);
+        let mut came = Vec::new();
+        let mut pieces = 0;
         while !body.is_end_stream() {
             assert_eq!(body.size_hint().exact(), Some((whole.len() - came.len()) as u64));
             assert!(shares.check(&Requester::Trusted, 1).is_err(), "it is charged for");

@@ -51,6 +51,7 @@ pub(crate) async fn replay(
     sender: Sender,
     uri: Uri,
 ) -> Result<Json<Replay>, Failure> {
-    let (ReplayQuery { days }, (name, service)) = (query(&uri)?, declared(&app, &sender, &service).await?);
+    let ReplayQuery { days } = query(&uri)?;
+    let (name, service) = declared(&app, &sender, &service).await?;
     autoscale::replay(&app, name, service, days.unwrap_or(7).clamp(1, 30)).await.map(Json)
 }

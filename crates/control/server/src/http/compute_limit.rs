@@ -55,10 +55,12 @@ mod tests {
 
     #[tokio::test]
     async fn others_go_on_while_thousands_wait_for_their_turns() {
-        let (limit, done) = (Arc::new(ComputeLimit::new()), Arc::new(AtomicUsize::new(0)));
+        let limit = Arc::new(ComputeLimit::new());
+        let done = Arc::new(AtomicUsize::new(0));
         let mut requests = JoinSet::new();
         for _ in 0..2_000 {
-            let (limit, done) = (Arc::clone(&limit), Arc::clone(&done));
+            let limit = Arc::clone(&limit);
+            let done = Arc::clone(&done);
             requests.spawn(async move {
                 let work = || {
                     std::thread::sleep(Duration::from_micros(100));

@@ -99,7 +99,8 @@ impl RequestLines {
     /// # Errors
     /// The line has more than `longest` bytes, or is not complete within [`BODY_PAUSE`].
     pub(super) async fn next(&mut self, longest: usize) -> Result<Vec<u8>, Failure> {
-        let (mut line, mut start) = (Vec::new(), (&mut self.0).take(longest as u64));
+        let mut line = Vec::new();
+        let mut start = (&mut self.0).take(longest as u64);
         match tokio::time::timeout(BODY_PAUSE, start.read_until(b'\n', &mut line)).await {
             Ok(Ok(_)) if line.ends_with(b"\n") => Ok(line),
             _ => Err(Failure::invalid(format!(

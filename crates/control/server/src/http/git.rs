@@ -28,7 +28,8 @@ pub(crate) async fn identify(
     State(app): State<Arc<App>>,
     body: JsonBody<GitCredential>,
 ) -> Result<Json<GitUser>, Failure> {
-    let (state, now) = (app.state().await?, app.clock.now());
+    let state = app.state().await?;
+    let now = app.clock.now();
     let found = match body.parse().await? {
         GitCredential::SshKey(key) => {
             state.trust.users.iter().find(|(_, user)| user.ssh_keys.contains(&key) && user.is_valid(now))
@@ -173,7 +174,8 @@ pub(crate) async fn step_round(
     body: JsonBody<RoundStep>,
 ) -> Result<Json<RoundAnswer>, Failure> {
     let mut step: RoundStep = body.parse().await?;
-    let (before, at) = (app.state().await?, app.clock.now());
+    let before = app.state().await?;
+    let at = app.clock.now();
     let mut answer = RoundAnswer { status: None, credentials: None };
     let mut notes = Vec::new();
     match &mut step {

@@ -37,7 +37,8 @@ pub(crate) async fn report(
     sender: Sender,
     body: JsonBody<Heartbeat>,
 ) -> Result<Json<HeartbeatReply>, Failure> {
-    let (node, bytes) = (name(&node)?, body.bytes());
+    let node = name(&node)?;
+    let bytes = body.bytes();
     let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
     check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
         .map_err(|refusal| Failure::invalid(refusal.to_string()))?;
@@ -51,7 +52,8 @@ pub(crate) async fn alive(
     Path(node): Path<String>,
     body: JsonBody<Alive>,
 ) -> Result<Json<HeartbeatReply>, Failure> {
-    let (node, bytes) = (name(&node)?, body.bytes());
+    let node = name(&node)?;
+    let bytes = body.bytes();
     confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
 }
 
@@ -65,7 +67,8 @@ pub(crate) async fn stream(
     sender: Sender,
     body: Body,
 ) -> Result<Response, Failure> {
-    let (node, mut ends) = (name(&node)?, app.ends.clone());
+    let node = name(&node)?;
+    let mut ends = app.ends.clone();
     let place = app.open_streams.take(node.clone());
     let mut heartbeats = StreamedHeartbeats {
         node,

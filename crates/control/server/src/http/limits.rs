@@ -100,7 +100,8 @@ mod tests {
     fn table() {
         let mut table = String::new();
         for operation in OPERATIONS {
-            let (path, access) = (operation.path, operation.access.word());
+            let path = operation.path;
+            let access = operation.access.word();
             let kinds = format!("{:?}, {:?} with after", operation.kind_of(None), operation.kind_of(Some("after=1")));
             let body = body_limit(operation.body) >> 10;
             let key = if operation.is_write { ", with a key" } else { "" };

@@ -52,12 +52,16 @@ impl LiveView {
         if let Some(made) = made.as_ref().filter(|made| Instant::now() < made.until) {
             return Ok(Arc::clone(&made.view));
         }
-        let (start, state, latest) = (Instant::now(), app.group.state().await, app.monitoring.latest());
+        let start = Instant::now();
+        let state = app.group.state().await;
+        let latest = app.monitoring.latest();
         let index = app.leading.look(|seen| view::status_index(&state, seen)).await?;
         let view = match made.take() {
             Some(MadeView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
             _ => {
-                let (last_event, measured, status) = (state.last_event, Arc::clone(&latest), app.status(state).await?);
+                let last_event = state.last_event;
+                let measured = Arc::clone(&latest);
+                let status = app.status(state).await?;
                 blocking(move || Arc::new(whole_view(status, &measured, last_event))).await?
             }
         };
@@ -79,7 +83,8 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
         }
     }
     let node = |node: &NodeStatus| {
-        let (cpu, memory) = (node.cpu.millis() as f32, node.memory.get() as f32);
+        let cpu = node.cpu.millis() as f32;
+        let memory = node.memory.get() as f32;
         let load = latest.loads.get(&node.name);
         let live = LiveNode {
             zone: node.labels.get("zone").cloned(),
@@ -112,7 +117,8 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
         };
         (service.name.clone(), Some(live))
     };
-    let (nodes, services) = (status.nodes.iter().map(node).collect(), status.services.iter().map(service).collect());
+    let nodes = status.nodes.iter().map(node).collect();
+    let services = status.services.iter().map(service).collect();
     LiveUpdate {
         cluster: status.cluster,
         servers: status.servers,
@@ -237,7 +243,8 @@ pub(crate) async fn evaluate(
 ) -> Result<Json<EvaluateAnswer>, Failure> {
     let evaluator =
         app.extras.evaluator.ok_or_else(|| Failure::new(ErrorCode::Unsupported, "this server evaluates no files"))?;
-    let (request, state) = (body.parse().await?, app.state().await?);
+    let request = body.parse().await?;
+    let state = app.state().await?;
     // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.
     let turn = Arc::clone(&app.evaluation_turn)
         .try_lock_owned()

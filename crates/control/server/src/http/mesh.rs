@@ -34,7 +34,8 @@ pub(crate) struct DenialLimits {
 impl DenialLimits {
     pub(crate) fn new() -> Mutex<Self> {
         let rate = |burst, seconds: u64| Rate { burst, refill: Millis::new(seconds * 1_000) };
-        let (same, by_caller) = (RateLimits::new(rate(1, 600)), RateLimits::new(rate(20, 60)));
+        let same = RateLimits::new(rate(1, 600));
+        let by_caller = RateLimits::new(rate(20, 60));
         Mutex::new(Self { same, by_caller, all: RateLimits::new(rate(200, 30)) })
     }
 
@@ -52,7 +53,8 @@ pub(crate) async fn certificate(
     Path(node): Path<String>,
     body: JsonBody<ServiceCertificateRequest>,
 ) -> Result<Json<ServiceCertificate>, Failure> {
-    let (node, ServiceCertificateRequest { service, request }) = (name(&node)?, body.parse().await?);
+    let node = name(&node)?;
+    let ServiceCertificateRequest { service, request } = body.parse().await?;
     let state = app.state().await?;
     let Some(spec) = state.spec.as_ref().filter(|spec| spec.mesh.is_some() && runs(&state, &node, &service)) else {
         return Err(Failure::new(ErrorCode::Conflict, format!("{node} runs no {service} in a mesh")));
@@ -71,7 +73,8 @@ pub(crate) async fn denied(
     Path(node): Path<String>,
     body: JsonBody<DeniedCalls>,
 ) -> Result<Json<Done>, Failure> {
-    let (node, DeniedCalls { calls }) = (name(&node)?, body.parse().await?);
+    let node = name(&node)?;
+    let DeniedCalls { calls } = body.parse().await?;
     let state = app.state().await?;
     let mesh = state.spec.as_ref().and_then(|spec| spec.mesh.as_ref());
     for call in calls.iter().take(DeniedCalls::MOST).filter(|call| runs(&state, &node, &call.service)) {

@@ -34,9 +34,11 @@ use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
     let turn = turn.map_err(|_| Failure::overloaded("too many are scraping this server"))?;
-    let (metrics, (pieces, mut written)) = (ServerMetrics::read(&app).await, mpsc::channel(2));
+    let metrics = ServerMetrics::read(&app).await;
+    let (pieces, mut written) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        let (_turn, mut out) = (turn, Pieces { text: String::new(), pieces, start: Instant::now() });
+        let _turn = turn;
+        let mut out = Pieces { text: String::new(), pieces, start: Instant::now() };
         let last = metrics.write(&mut out).map(|()| out.text).map_err(io::Error::other);
         // The client may be gone.
         let _ = out.pieces.blocking_send(last);
@@ -98,7 +100,9 @@ pub(crate) async fn targets(
     uri: Uri,
 ) -> Result<Json<ScrapeTargets>, Failure> {
     let TargetQuery { port } = query(&uri)?;
-    let (state, servers, troubles) = (app.state().await?, app.servers().servers, app.troubled_servers().await);
+    let state = app.state().await?;
+    let servers = app.servers().servers;
+    let troubles = app.troubled_servers().await;
     let is_troubled =
         |name: &str| troubles.iter().any(|trouble| matches!(&trouble.machine, Identity::Server(own) if *own == name));
     let mut ways: Vec<String> =

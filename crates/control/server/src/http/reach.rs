@@ -32,11 +32,13 @@ pub(crate) async fn report(
     Path(watcher): Path<String>,
     body: JsonBody<Unreachable>,
 ) -> Result<Json<Reach>, Failure> {
-    let (watcher, Unreachable { node, waited }) = (name(&watcher)?, body.parse().await?);
+    let watcher = name(&watcher)?;
+    let Unreachable { node, waited } = body.parse().await?;
     let since = app.clock.now();
     let witnesses =
         app.leading.look(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
-    let (witnesses, state) = (witnesses.await?, app.group.state().await);
+    let witnesses = witnesses.await?;
+    let state = app.group.state().await;
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
     let Some((witnesses, address)) = witnesses.zip(address) else { return Ok(Json(Reach::Unknown)) };
     if !app.unreachable_limits.lock().take(&watcher, since) {

@@ -33,7 +33,8 @@ pub(crate) async fn look(
 pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize) -> Result<RebalanceProposal, Failure> {
     const DEFAULT: u64 = 5;
     let RebalanceRequest { seconds, moves, solver, ahead } = request;
-    let (seconds, ahead) = (seconds.unwrap_or(DEFAULT), ahead.unwrap_or_default());
+    let seconds = seconds.unwrap_or(DEFAULT);
+    let ahead = ahead.unwrap_or_default();
     if !(1..=RebalanceRequest::LONGEST).contains(&seconds) {
         let longest = RebalanceRequest::LONGEST;
         return Err(Failure::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
@@ -132,7 +133,8 @@ pub(crate) async fn start_command(
         own.until <= at + RebalanceRequest::FURTHEST && state.spec.as_deref().is_some_and(is_declared)
     };
     if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
-        let (most, furthest) = (Reservation::MAX, RebalanceRequest::FURTHEST);
+        let most = Reservation::MAX;
+        let furthest = RebalanceRequest::FURTHEST;
         let message =
             format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
         return Err(Failure::invalid(message));

@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn they_go_on_by_the_time_that_passes_and_not_by_what_clocks_say() {
-        let (mut first, mut ahead) = (RequestClock::default(), RequestClock::default());
+        let mut first = RequestClock::default();
+        let mut ahead = RequestClock::default();
         let at = Timestamp::from_millis;
         assert_eq!(first.begin(1, None, at(5_000)), at(5_000));
         assert_eq!(first.date(1, at(7_000)), Some(at(7_000)));

@@ -245,7 +245,8 @@ pub(crate) async fn of_node(
     struct Lacking {
         only: Option<String>,
     }
-    let (node, Lacking { only }) = (name(&node)?, super::watch::query(&uri)?);
+    let node = name(&node)?;
+    let Lacking { only } = super::watch::query(&uri)?;
     let state = app.state().await?;
     let mut sealed = view::secrets_of(&state, &node);
     if let Some(only) = only {

@@ -40,7 +40,8 @@ pub(crate) async fn sample(
     Path(node): Path<String>,
     body: JsonBody<NodeSample>,
 ) -> Result<Json<SampleOrder>, Failure> {
-    let (node, bytes) = (name(&node)?, body.bytes());
+    let node = name(&node)?;
+    let bytes = body.bytes();
     let sample = Box::new(body.parse_in_turn(&app.compute_limit).await?);
     match app.relay.pass_on(&app, node, NodeMessage::Sample(sample), bytes).await? {
         NodeAnswer::Sampled(order) => Ok(Json(order)),
@@ -80,7 +81,8 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
         .iter()
         .filter_map(|replica| Some((replica.service.clone(), spec.services.get(&replica.service)?.metrics.clone()?)));
     // Each node has its moment in the first two thirds of a step. So they do not come at once, and are in time for its end.
-    let (step, time) = (u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000, app.clock.now().millis());
+    let step = u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000;
+    let time = app.clock.now().millis();
     let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
     let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
     let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
@@ -132,7 +134,8 @@ pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri
         (Some(service), Some(index), None) => Subject::Replica(service, index),
         _ => return Err(Failure::invalid("ask for a node, for a service, or for a service and one of its replicas")),
     };
-    let (seconds, time) = (seconds(since.as_deref(), 3_600)?, now(&app));
+    let seconds = seconds(since.as_deref(), 3_600)?;
+    let time = now(&app);
     let width = seconds.div_ceil(points.unwrap_or(240).clamp(1, 3_000));
     let mut source = SeriesSource::History;
     if let Some((spec, prometheus)) =
@@ -147,7 +150,8 @@ pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri
         }
         source = SeriesSource::Fallback;
     }
-    let (key, prefix) = (subject.key(), replica.map(|index| format!("{index}_")).unwrap_or_default());
+    let key = subject.key();
+    let prefix = replica.map(|index| format!("{index}_")).unwrap_or_default();
     let series = app
         .monitoring
         .history
@@ -189,7 +193,9 @@ pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
     {
         return Err(Failure::not_found(format!("there is no service {name}")));
     }
-    let (seconds, time, latest) = (seconds(since.as_deref(), DAY)?.min(30 * DAY), now(&app), app.monitoring.latest());
+    let seconds = seconds(since.as_deref(), DAY)?.min(30 * DAY);
+    let time = now(&app);
+    let latest = app.monitoring.latest();
     let services = app.monitoring.history.read(move |history| {
         let services = state
             .spec
@@ -226,8 +232,8 @@ pub(crate) async fn block(
     Path(key): Path<String>,
     uri: Uri,
 ) -> Result<Json<BlockPage>, Failure> {
-    let (BlockQuery { from, .. }, key) =
-        (query(&uri)?, key.parse().map_err(|_| Failure::invalid("a block has a number"))?);
+    let BlockQuery { from, .. } = query(&uri)?;
+    let key = key.parse().map_err(|_| Failure::invalid("a block has a number"))?;
     let page = app.monitoring.history.read(move |history| {
         let chunks =
             history.page(key, &from)?.into_iter().map(|(subject, chunk)| (subject, BASE64.encode(&chunk))).collect();

@@ -205,7 +205,8 @@ mod tests {
         let now = Clock::start().now();
         let authority = Authority::create(&name("shop"), now).unwrap();
         let [own, other, removed] = ["s1", "s2", "s3"].map(|text| {
-            let (key, identity) = (KeyPair::generate().unwrap(), Identity::Server(name(text)));
+            let key = KeyPair::generate().unwrap();
+            let identity = Identity::Server(name(text));
             let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(600), now).unwrap();
             Credential::new(chain, key).unwrap()
         });

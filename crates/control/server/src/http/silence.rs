@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn a_silence_is_told_of_once_and_its_end_too() {
-        let (silence, start) = (SilenceLog::default(), Instant::now());
+        let silence = SilenceLog::default();
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         assert!(!silence.answered("s1"));
         assert!(!silence.missed("s1", start) && !silence.missed("s1", after(2)));

@@ -92,7 +92,8 @@ pub(crate) async fn apply(
 ) -> Result<Json<ApplyResponse>, Failure> {
     /// The maximum number of times that the plan is made, because something may change while it is being made.
     const TURNS: usize = 10;
-    let (began, parent) = (app.clock.now(), headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok()));
+    let began = app.clock.now();
+    let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut request = body.parse().await?;
     check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
     prepare(&app, &mut request)?;

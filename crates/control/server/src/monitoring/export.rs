@@ -28,7 +28,8 @@ const AT_ONCE: usize = 8;
 pub(super) async fn run(app: &App) {
     let mut has_failed = false;
     loop {
-        let (start, state) = (Instant::now(), app.group.state().await);
+        let start = Instant::now();
+        let state = app.group.state().await;
         let mut pause = Duration::from_secs(1);
         if let Some((spec, collector)) =
             state.spec.as_deref().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.export.as_ref()?)))

@@ -129,7 +129,8 @@ pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> R
 
 /// Returns the newest value of a secret without a namespace.
 pub(crate) async fn secret(app: &App, name: &Name) -> Result<SecretValue, OutsideError> {
-    let (state, id) = (app.group.state().await, SecretId { namespace: None, name: name.clone() });
+    let state = app.group.state().await;
+    let id = SecretId { namespace: None, name: name.clone() };
     let open = || app.vault.cluster_key(&state).ok()??.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok();
     open().ok_or_else(|| OutsideError::Secret(name.clone()))
 }

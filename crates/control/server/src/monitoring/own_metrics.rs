@@ -39,7 +39,8 @@ impl ServerMetrics {
             Ok(Ok(state)) => app.status(state).await.ok(),
             _ => None,
         };
-        let (progress, servers) = (app.group.progress(), app.group.seats().len());
+        let progress = app.group.progress();
+        let servers = app.group.seats().len();
         Self {
             state,
             status,
@@ -91,7 +92,8 @@ pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Resul
     counters.replicas.retain(|own| state.placed.get(&own.replica).is_some_and(|assignment| assignment.node == *node));
     counters.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
     counters.replicas.dedup_by(|one, other| one.replica == other.replica);
-    let (cluster, node) = (state.spec.as_ref().map(|spec| spec.cluster.clone()), node.clone());
+    let cluster = state.spec.as_ref().map(|spec| spec.cluster.clone());
+    let node = node.clone();
     blocking(move || {
         let mut text = String::new();
         // Writing to a string does not fail.

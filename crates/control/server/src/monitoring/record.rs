@@ -65,7 +65,9 @@ async fn record(
     let status = app.status(Arc::clone(&state)).await.ok()?;
     app.monitoring.clock_skews.lock().retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
     let late = app.leading.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
-    let (declared, before, own) = (Arc::clone(&spec), app.monitoring.latest(), Arc::clone(app));
+    let declared = Arc::clone(&spec);
+    let before = app.monitoring.latest();
+    let own = Arc::clone(app);
     let (mut frame, requests, decided) = blocking(move || {
         let mut frame = recorder.close(time, &declared, &status);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);

@@ -74,9 +74,11 @@ impl RiskWatch {
         // The 0 is the clock of this server, which counts as one more.
         let mut offsets: Vec<i64> = reports.values().map(|(_, ahead)| *ahead).chain([0]).collect();
         offsets.sort_unstable();
-        let (usual, mut signs) = (offsets[offsets.len() / 2], Vec::new());
+        let usual = offsets[offsets.len() / 2];
+        let mut signs = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
-            let (report, before) = (reports.get(&node.name), before.get(&node.name));
+            let report = reports.get(&node.name);
+            let before = before.get(&node.name);
             let hardware = report.map(|(hardware, _)| *hardware).or(before.and_then(|before| before.hardware));
             let seen = LastSeen { is_lost: node.state == NodeState::Lost, started: node.started, hardware };
             self.before.insert(node.name.clone(), seen);

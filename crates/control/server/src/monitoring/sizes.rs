@@ -117,7 +117,8 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
 
 /// Learns during one term, with at most a fifth of a processor.
 pub(super) async fn learn(app: &Arc<App>) {
-    let (mut last, mut learned) = (Instant::now(), Vec::new());
+    let mut last = Instant::now();
+    let mut learned = Vec::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some(spec) = app.group.state().await.spec.clone() else { continue };
@@ -132,13 +133,16 @@ pub(super) async fn learn(app: &Arc<App>) {
 }
 
 async fn pass(app: &App) -> Option<()> {
-    let (spec, time) = (app.group.state().await.spec.clone()?, now(app));
+    let spec = app.group.state().await.spec.clone()?;
+    let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed).max(1);
     // Only services with the same day have the same intervals.
     let mut groups: BTreeMap<u32, Vec<(ServiceName, PastUse)>> = BTreeMap::new();
     let mut owed = Duration::ZERO;
     for (name, service) in &spec.services {
-        let (began, key, day) = (Instant::now(), Subject::Service(name).key(), day_of(&service.unit));
+        let began = Instant::now();
+        let key = Subject::Service(name).key();
+        let day = day_of(&service.unit);
         let past = app.monitoring.history.with(move |history| PastUse::read(history, &key, day, (time, step))).await?;
         groups.entry(day).or_default().push((name.clone(), past));
         owed += began.elapsed() * 4;
@@ -149,7 +153,8 @@ async fn pass(app: &App) -> Option<()> {
     let state = app.group.state().await;
     let shortest = Millis::new(u64::from(*groups.keys().next().unwrap_or(&DAY)) * 1_000);
     let judged = blocking(move || {
-        let (mut uses, mut loads) = (BTreeMap::new(), BTreeMap::new());
+        let mut uses = BTreeMap::new();
+        let mut loads = BTreeMap::new();
         for (day, services) in groups {
             let judged = judge(&state, (day, time), services);
             let proven = judged.iter().filter(|(_, known)| known.is_proven(day));
@@ -175,7 +180,9 @@ fn judge(
     services: Vec<(ServiceName, PastUse)>,
 ) -> Vec<(ServiceName, MeasuredUse)> {
     let mut by_node: BTreeMap<&Name, Vec<usize>> = BTreeMap::new();
-    let (mut before, mut last, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut last = Vec::new();
+    let mut rest = Vec::new();
     for (at, (name, PastUse { cores: [earlier, later], peaks })) in services.into_iter().enumerate() {
         state
             .placed
@@ -188,7 +195,8 @@ fn judge(
     }
     let nodes: Vec<Vec<usize>> = by_node.into_values().collect();
     let margin = size::cpu_margin(FleetDay(&last).fullness(&nodes, &FleetDay(&before).shares(&nodes)));
-    let (shares, recent) = (FleetDay(&last).shares(&nodes), FleetDay(&last).recent());
+    let shares = FleetDay(&last).shares(&nodes);
+    let recent = FleetDay(&last).recent();
     let measured = |(at, (name, peaks)): (usize, (ServiceName, Vec<f32>))| {
         let cpu = Cpu::from_millis((size::mean(&last[at])? * 1e3).round() as u64);
         let used = Size { cpu, memory: size::mebibytes(peaks.iter().copied().fold(0.0, f32::max)) };
@@ -207,7 +215,8 @@ fn change(state: &State, name: &ServiceName, known: &MeasuredUse) -> Option<Size
     let unit = record.target_unit()?;
     // Without replicas the measured day only gets shorter, and its last values would decide.
     state.placed.placement().service(name.as_str()).next()?;
-    let (from, day) = (record.wanted_size(unit), day_of(unit));
+    let from = record.wanted_size(unit);
+    let day = day_of(unit);
     // The use of the next revision is not known yet.
     let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();
     let to = unit.nearest_size(size::next_size(from, proposal(unit, known, from), is_known));
@@ -225,7 +234,8 @@ impl PastUse {
     /// Divides measurements into intervals. Times without a healthy replica say nothing about the CPU that one needs.
     fn of(coarse: &Points, fine: &Points, day: u32, (now, step): (u32, u32)) -> Self {
         let intervals = (day / step).clamp(1, INTERVALS);
-        let (mut sums, mut peaks) = (vec![(0.0, 0.0); 2 * intervals as usize], vec![f32::NAN; MEMORY_DAYS as usize]);
+        let mut sums = vec![(0.0, 0.0); 2 * intervals as usize];
+        let mut peaks = vec![f32::NAN; MEMORY_DAYS as usize];
         for (points, end) in [(coarse, fine.times.first().map_or(now, |(time, _)| *time)), (fine, now)] {
             let [cpu, healthy, memory] = ["cpu", "healthy", "memory_max"].map(|column| points.columns.get(column));
             for (row, &(time, seconds)) in points.times.iter().enumerate().filter(|(_, (time, _))| *time < end) {
@@ -236,7 +246,8 @@ impl PastUse {
                     *peak = peak.max(value(memory));
                 }
                 let interval = |time: u32| (u64::from(age(time)) * u64::from(intervals) / u64::from(day)) as usize;
-                let (cores, last) = (value(cpu) / value(healthy), time.saturating_add(seconds.max(1) - 1).min(end));
+                let cores = value(cpu) / value(healthy);
+                let last = time.saturating_add(seconds.max(1) - 1).min(end);
                 for sum in sums.iter_mut().take(interval(time) + 1).skip(interval(last)).filter(|_| cores.is_finite()) {
                     *sum = (sum.0 + cores, sum.1 + 1.0);
                 }

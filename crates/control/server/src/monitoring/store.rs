@@ -38,7 +38,8 @@ impl HistoryStore {
         &self,
         work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
     ) -> Option<T> {
-        let (open, path) = (Arc::clone(&self.open), self.path.clone());
+        let open = Arc::clone(&self.open);
+        let path = self.path.clone();
         let worked = blocking(move || {
             let history = match &mut *open.lock() {
                 Some(history) => Arc::clone(history),
@@ -55,7 +56,8 @@ impl HistoryStore {
             // The database trusts its pages, and panics over those that a disk has changed.
             Err(_) => true,
         };
-        let (open, path) = (Arc::clone(&self.open), self.path.clone());
+        let open = Arc::clone(&self.open);
+        let path = self.path.clone();
         let closed = blocking(move || {
             let mut open = open.lock();
             if is_damaged && std::fs::remove_file(&path).is_ok() {

@@ -114,9 +114,12 @@ impl Trace {
     async fn follow(self: Arc<Self>, app: Arc<App>, attributes: Vec<(&'static str, String)>) {
         let mut open: BTreeMap<ServiceName, Option<Followed>> =
             self.services.iter().map(|name| (name.clone(), None)).collect();
-        let (mut spans, mut error, mut sent) = (Vec::new(), None, Instant::now());
+        let mut spans = Vec::new();
+        let mut error = None;
+        let mut sent = Instant::now();
         while !open.is_empty() && !*app.ends.borrow() {
-            let (start, names) = (Instant::now(), open.keys().cloned().collect::<Vec<_>>());
+            let start = Instant::now();
+            let names = open.keys().cloned().collect::<Vec<_>>();
             let looked =
                 app.look(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
             let Ok(Some(services)) = looked.await else {
@@ -179,7 +182,8 @@ impl Trace {
                     vec![("host.name", replica.node.as_ref().map(ToString::to_string).unwrap_or_default())];
                 let error = (!is_healthy)
                     .then(|| replica.message.clone().unwrap_or_else(|| "it has not become healthy".into()));
-                let (span, name) = (self.span_of(&id), format!("start {id}"));
+                let span = self.span_of(&id);
+                let name = format!("start {id}");
                 spans.push(FinishedSpan {
                     id: span,
                     parent: Some(own.span),
@@ -191,8 +195,8 @@ impl Trace {
             }
         }
         let error = outcome.clone()?.err();
-        let (name, attributes) =
-            (format!("rollout {}", service.name), vec![("icefield.revision", followed.revision.short().to_string())]);
+        let name = format!("rollout {}", service.name);
+        let attributes = vec![("icefield.revision", followed.revision.short().to_string())];
         spans.push(FinishedSpan {
             id: own,
             parent: Some(self.root.span),

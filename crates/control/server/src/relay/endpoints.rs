@@ -59,7 +59,8 @@ impl EndpointFeed {
         let table = self.table.borrow();
         let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
         watch.services.retain(|service, _| state.services.contains_key(service) || is_listed(service));
-        let (mut wanted, now) = (self.wanted.lock(), Instant::now());
+        let mut wanted = self.wanted.lock();
+        let now = Instant::now();
         let mut is_new = false;
         for service in watch.services.keys() {
             is_new |= wanted.insert(service.clone(), now).is_none();
@@ -140,12 +141,14 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
 async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
     app.cataloguer.hear().await;
-    let (mut changes, mut observation_changes) = (app.group.changes(), app.leading.observation_changes());
+    let mut changes = app.group.changes();
+    let mut observation_changes = app.leading.observation_changes();
     let mut before: Option<Arc<State>> = None;
     loop {
         changes.borrow_and_update();
         observation_changes.borrow_and_update();
-        let (state, began) = (app.group.state().await, Instant::now());
+        let state = app.group.state().await;
+        let began = Instant::now();
         let changed =
             app.leading.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
         let Ok(changed) = changed.await.map(|changed| changed.filter(|_| before.is_some())) else { return };
@@ -158,7 +161,9 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         let due: Vec<_> = feed.still_wanted(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
         // The observations are locked for a few services at a time, so that heartbeats get their turn.
         for some in due.chunks(16) {
-            let (some, state, seen) = (some.to_vec(), Arc::clone(&state), app.leading.hold().await);
+            let some = some.to_vec();
+            let state = Arc::clone(&state);
+            let seen = app.leading.hold().await;
             let lists = move || {
                 let seen = seen.as_ref()?;
                 Some(

@@ -26,7 +26,8 @@ pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayAns
     let RelayBatch { vouching, messages } = batch;
     let mut seen = app.leading.hold().await;
     let intake = Intake::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
-    let (is_small, leading) = (messages.len() <= SMALL, Arc::clone(&app.leading));
+    let is_small = messages.len() <= SMALL;
+    let leading = Arc::clone(&app.leading);
     let take = move || {
         let seen = seen.as_mut()?;
         let continues = vouching.is_some_and(|vouching| seen.renew_session(&vouching, intake.now));
@@ -51,7 +52,8 @@ pub(crate) async fn leaders_reply(app: &App, node: &Name, alive: Alive) -> Optio
         return None;
     }
     let mut seen = app.leading.try_hold()?;
-    let (seen, intake) = (seen.as_mut()?, Intake::new(app, None).await);
+    let seen = seen.as_mut()?;
+    let intake = Intake::new(app, None).await;
     if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
         return None;
     }
@@ -100,8 +102,8 @@ impl Intake {
                 (seen.alive(node, &alive, *now), alive.quiet, None)
             }
         };
-        let (record, known) =
-            (state.nodes.get(node), seen.known_endpoints(node).filter(|_| is_known).unwrap_or_default());
+        let record = state.nodes.get(node);
+        let known = seen.known_endpoints(node).filter(|_| is_known).unwrap_or_default();
         let reply = Box::new(HeartbeatReply {
             generation: record.map_or(GenerationNumber::NONE, |record| record.generation),
             every: every(seen, config),

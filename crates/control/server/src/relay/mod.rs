@@ -198,14 +198,16 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
 /// Wakes the requests whose plans have changed.
 async fn announce_plans(app: Arc<App>) {
     let mut changes = app.group.changes();
-    let (mut nodes, mut unreachable) = (Default::default(), Vec::new());
+    let mut nodes = Default::default();
+    let mut unreachable = Vec::new();
     loop {
         changes.borrow_and_update();
         let state = app.group.state().await;
         for node in changed_keys(&nodes, &state.nodes).chain(&unreachable) {
             app.relay.plans.wake(node, &state);
         }
-        (nodes, unreachable) = (state.nodes.clone(), state.unreachable.keys().cloned().collect());
+        nodes = state.nodes.clone();
+        unreachable = state.unreachable.keys().cloned().collect();
         drop(state);
         if changes.changed().await.is_err() {
             return;

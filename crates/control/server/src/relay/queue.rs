@@ -105,7 +105,9 @@ impl MessageQueue {
     /// Takes the next batch, without the messages of agents that have given up.
     pub(super) fn take(&self) -> (Vec<(Name, NodeMessage)>, Vec<Pending>) {
         let mut content = self.content.lock();
-        let (mut messages, mut all, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut all = Vec::new();
+        let mut bytes = 0;
         while content.messages.front().is_some_and(|(_, next)| all.is_empty() || bytes + next.bytes <= Self::BATCH.1)
             && all.len() < Self::BATCH.0
             && let Some((message, pending)) = content.pop()

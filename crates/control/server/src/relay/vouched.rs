@@ -105,8 +105,10 @@ impl VouchedNodes {
         for (((node, message), heard), answer) in sent.into_iter().zip(&answer.answers) {
             match (message, answer) {
                 (NodeMessage::Alive(alive), NodeAnswer::Vouched(reply)) => {
-                    (self.every, self.lease) = (self.every.max(reply.every), reply.lease);
-                    let (until, watch) = (now + jitter(Self::REFRESH), reply.watch.clone());
+                    self.every = self.every.max(reply.every);
+                    self.lease = reply.lease;
+                    let until = now + jitter(Self::REFRESH);
+                    let watch = reply.watch.clone();
                     self.nodes.insert(node, VouchedNode { alive, heard, until, generation: reply.generation, watch });
                 }
                 _ => self.nodes.get_mut(&node).into_iter().for_each(|vouched| vouched.until = now),
@@ -123,11 +125,13 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_node_is_answered_and_only_while_the_same_leader_takes_batches() {
-        let (node, alive) = (Name::new("n1").unwrap(), Alive::new(Timestamp::from_millis(1), 3));
+        let node = Name::new("n1").unwrap();
+        let alive = Alive::new(Timestamp::from_millis(1), 3);
         let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
         let answer =
             RelayAnswer { answers: vec![NodeAnswer::Vouched(serde_json::from_str(reply).unwrap())], continues: true };
-        let (mut vouched, start) = (VouchedNodes::default(), Instant::now());
+        let mut vouched = VouchedNodes::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         vouched.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &answer, start);
         assert_eq!(vouched.hear(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);

@@ -99,7 +99,8 @@ impl PeerReports {
     /// Stores the list of servers as of the change of members with this log index.
     fn record(&self, as_of: LogIndex, servers: Vec<KnownServer>) {
         let mut heard = self.heard();
-        (heard.as_of, heard.servers) = (as_of, servers);
+        heard.as_of = as_of;
+        heard.servers = servers;
     }
 
     /// Returns the log index of the change of members that the stored list includes.

@@ -66,7 +66,8 @@ impl AuditFeed {
                     if pause > Self::PAUSE.0 {
                         tracing::info!(sink = %self.sink, "sending the audit log works again");
                     }
-                    (mark, pause) = (end, Self::PAUSE.0);
+                    mark = end;
+                    pause = Self::PAUSE.0;
                 }
                 Ok(None) => {
                     if written.changed().await.is_err() {
@@ -214,7 +215,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_syslog_that_comes_late_gets_everything_and_a_restart_sends_only_what_is_new() {
         let home = tempfile::tempdir().unwrap();
-        let (path, socket) = (home.path().join("audit.jsonl"), home.path().join("log"));
+        let path = home.path().join("audit.jsonl");
+        let socket = home.path().join("log");
         fs::write(&path, lines(1..=2)).unwrap();
         let feed = || AuditFeed::new(path.clone(), AuditSink::Syslog(Some(socket.clone())));
         let (written, changes) = watch::channel(0);

@@ -9,8 +9,8 @@ use icefield_client::{Client, Http};
 use icefield_cluster::state::{Grant, KeyRecord, SecretStep};
 use icefield_cluster::{Command, State};
 use icefield_raft::{Group, Leader};
-use icefield_spec::SecretVersion;
 use icefield_secrets::{ClusterKey, PublicKey, Sealed, ServerKey, VaultError};
+use icefield_spec::SecretVersion;
 
 use super::KeyFile;
 use super::authority::rewrap_authorities;
@@ -209,7 +209,8 @@ mod tests {
 
     #[test]
     fn who_joins_is_granted_the_key_and_who_leaves_changes_it() {
-        let (one, two) = (vault("s1"), vault("s2"));
+        let one = vault("s1");
+        let two = vault("s2");
         let mut state = State::default();
         let both = names(&["s1", "s2"]);
         let first = one.first_key(&state, &both).unwrap().unwrap();
@@ -245,7 +246,9 @@ mod tests {
 
     #[test]
     fn a_server_with_another_key_of_its_own_changes_it_too() {
-        let (one, two, again) = (vault("s1"), vault("s2"), vault("s2"));
+        let one = vault("s1");
+        let two = vault("s2");
+        let again = vault("s2");
         let mut state = State::default();
         let both = names(&["s1", "s2"]);
         let first = one.first_key(&state, &both).unwrap().unwrap();
@@ -262,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_key_that_nobody_has_any_more_is_given_up() {
-        let (gone, new) = (vault("s1"), vault("s2"));
+        let gone = vault("s1");
+        let new = vault("s2");
         let mut state = State::default();
         let first = gone.first_key(&state, &names(&["s1"])).unwrap().unwrap();
         done(&mut state, first);
@@ -277,8 +281,10 @@ mod tests {
 
     #[test]
     fn the_ca_key_is_resealed_when_the_cluster_key_changes() {
-        let (one, two) = (vault("s1"), vault("s2"));
-        let (mut state, both) = (State::default(), names(&["s1", "s2"]));
+        let one = vault("s1");
+        let two = vault("s2");
+        let mut state = State::default();
+        let both = names(&["s1", "s2"]);
         let name = icefield_spec::Name::new("s1").unwrap();
         let authority = Authority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
         let first = one.first_key(&state, &both).unwrap().unwrap();

@@ -187,7 +187,8 @@ fn a_watch_waits_for_what_is_new_and_no_longer_than_asked() {
         assert!(events.events.is_empty());
         // Had the server waited for its own limit, the request would have timed out.
         assert!(begin.elapsed() >= Duration::from_millis(300), "{:?}", begin.elapsed());
-        let (other, index) = (client.clone(), first.index);
+        let other = client.clone();
+        let index = first.index;
         let waiting = tokio::spawn(async move { other.status(Some(index), Duration::from_secs(30)).await });
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(!waiting.is_finished() || first.leader.is_some());
@@ -212,7 +213,8 @@ fn nodes_join_get_their_plans_and_are_lost() {
     group.leader();
     group.block_on(async {
         let client = group.client();
-        let (n1, n2) = (name("n1"), name("n2"));
+        let n1 = name("n1");
+        let n2 = name("n2");
         assert_eq!(client.node_plan(&n1, None, Duration::ZERO).await.unwrap(), None);
         client.apply(&ApplyRequest::whatever_is_there(crate::harness::spec(2))).await.unwrap();
         let reply = client.heartbeat(&n1, &heartbeat()).await.unwrap();
@@ -220,7 +222,8 @@ fn nodes_join_get_their_plans_and_are_lost() {
         client.heartbeat(&n2, &heartbeat()).await.unwrap();
         // From now on only n1 sends heartbeats.
         let beats = tokio::spawn({
-            let (client, n1) = (client.clone(), n1.clone());
+            let client = client.clone();
+            let n1 = n1.clone();
             async move {
                 loop {
                     client.heartbeat(&n1, &heartbeat()).await.unwrap();

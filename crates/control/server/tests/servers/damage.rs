@@ -104,10 +104,13 @@ fn last_record(file: &[u8]) -> std::ops::RangeInclusive<usize> {
 fn a_log_that_was_cut_short_is_repaired_or_refused() {
     let (group, config, history) = folder();
     let log = config.data.join("log-00000001");
-    let (whole, files) = (fs::read(&log).unwrap(), Files::read(&config.data));
-    let (mut refused, mut served) = (0, 0);
+    let whole = fs::read(&log).unwrap();
+    let files = Files::read(&config.data);
+    let mut refused = 0;
+    let mut served = 0;
     // It is cut at every byte of the last record, at some places after it, and at places throughout the written part.
-    let (record, used) = (last_record(&whole), used(&whole));
+    let record = last_record(&whole);
+    let used = used(&whole);
     let behind = [used, used + 1, used + 4096, whole.len() - 1];
     for length in record.chain(behind).chain((1..used).step_by(used / 40)) {
         files.restore_but(&log, &whole[..length]);
@@ -127,8 +130,10 @@ fn a_log_that_was_cut_short_is_repaired_or_refused() {
 fn a_log_with_flipped_bits_is_repaired_or_refused() {
     let (group, config, history) = folder();
     let log = config.data.join("log-00000001");
-    let (whole, files) = (fs::read(&log).unwrap(), Files::read(&config.data));
-    let (mut refused, mut served) = (0, 0);
+    let whole = fs::read(&log).unwrap();
+    let files = Files::read(&config.data);
+    let mut refused = 0;
+    let mut served = 0;
     let used = used(&whole);
     for at in (0..used).step_by(used / 150).chain([used + 9, used + 4096, whole.len() - 1]) {
         let mut flipped = whole.clone();

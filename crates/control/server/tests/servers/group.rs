@@ -91,7 +91,8 @@ fn a_server_that_was_away_too_long_is_filled_from_a_snapshot() {
     let timings = Timings { snapshot_every: 20, keep_entries: 5, ..Timings::default() };
     let mut group = Group::start_with(3, timings);
     let leader = group.leader();
-    let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let away = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     group.block_on(group.client().apply(&request(1))).unwrap();
     group.kill(away);
     for replicas in 2..80 {
@@ -170,7 +171,8 @@ fn many_writers_at_once_are_all_answered() {
     group.block_on(async {
         let mut writers = tokio::task::JoinSet::new();
         for writer in 0..50 {
-            let (client, node) = (group.client_of(writer % 3), node.clone());
+            let client = group.client_of(writer % 3);
+            let node = node.clone();
             writers.spawn(async move {
                 for action in [NodeAction::Cordon, NodeAction::Uncordon] {
                     client.node(&node, action).await.unwrap();

@@ -297,7 +297,8 @@ pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[
         request = request.header(*name, *value);
     }
     let answer = request.send().await.unwrap();
-    let (status, head) = (answer.status().as_u16(), answer.headers().clone());
+    let status = answer.status().as_u16();
+    let head = answer.headers().clone();
     Answered { status, head, text: answer.text().await.unwrap() }
 }
 

@@ -11,7 +11,8 @@ use crate::harness::{Group, heartbeat, request, send_with, two_replicas_placed, 
 
 /// Sends a report, and returns its confirmation and a stream that is open.
 async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, HeartbeatStream) {
-    let (alive, began) = (Alive::new(report.started, report.number), Instant::now());
+    let alive = Alive::new(report.started, report.number);
+    let began = Instant::now();
     loop {
         let mut stream = HeartbeatStream::default();
         client.heartbeat(node, report).await.unwrap();
@@ -33,7 +34,8 @@ async fn is_any_lost(group: &Group) -> bool {
 #[test]
 fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
     let mut group = Group::start_with(3, Timings::with_heartbeat(Duration::from_millis(250)));
-    let (leader, node) = (group.leader(), Name::new("n1").unwrap());
+    let leader = group.leader();
+    let node = Name::new("n1").unwrap();
     let follower = (leader + 1) % 3;
     let client = group.client().staying().beginning_with(follower);
     let (alive, mut stream) = group.block_on(async {
@@ -62,7 +64,8 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
 #[test]
 fn a_new_stream_of_a_node_ends_the_one_before() {
     let group = Group::start(1);
-    let (client, node) = (group.client(), Name::new("n1").unwrap());
+    let client = group.client();
+    let node = Name::new("n1").unwrap();
     group.block_on(async {
         client.apply(&request(0)).await.unwrap();
         let (_, mut old) = streaming(&client, &node, &heartbeat()).await;
@@ -77,7 +80,8 @@ fn a_new_stream_of_a_node_ends_the_one_before() {
 #[test]
 fn endpoints_come_in_a_request_of_their_own() {
     let group = Group::start_steady(1);
-    let (client, node) = (group.client(), Name::new("n1").unwrap());
+    let client = group.client();
+    let node = Name::new("n1").unwrap();
     group.block_on(async {
         two_replicas_placed(&group).await;
         let (alive, mut stream) = streaming(&client, &node, &heartbeat()).await;

@@ -100,7 +100,8 @@ fn many_agents_wait_for_their_plans_and_hold_up_no_write() {
         let client = group.client();
         let mut waiting = tokio::task::JoinSet::new();
         for number in 0..400 {
-            let (client, node) = (client.clone(), Name::new(&format!("m{number}")).unwrap());
+            let client = client.clone();
+            let node = Name::new(&format!("m{number}")).unwrap();
             waiting.spawn(async move {
                 client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_secs(300)).await.unwrap()
             });

@@ -93,7 +93,8 @@ fn a_dead_server_is_replaced_in_one_step() {
 fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     let mut group = Group::start(3);
     let leader = group.leader();
-    let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     group.kill(dead);
     let client = group.client_of(leader);
     let error = group.block_on(client.remove_server(&format!("s{other}"), false)).unwrap_err().to_string();

@@ -31,7 +31,8 @@ fn follower(group: &Group) -> Client {
 #[test]
 fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
     let group = Group::start_steady(3);
-    let (client, node) = (follower(&group), Name::new("n1").unwrap());
+    let client = follower(&group);
+    let node = Name::new("n1").unwrap();
     group.block_on(async {
         two_replicas_placed(&group).await;
         let plan = async |after, known, wait| client.traced_plan(&node, (after, known), wait).await.unwrap();
@@ -53,7 +54,8 @@ fn a_follower_keeps_the_lease_of_a_quiet_node_in_a_large_fleet_and_says_when_it_
         group.configs[at].cluster.heartbeats_per_second = 1;
         group.restart(at);
     }
-    let (client, node) = (follower(&group), Name::new("n1").unwrap());
+    let client = follower(&group);
+    let node = Name::new("n1").unwrap();
     group.block_on(async {
         group.client().apply(&request(0)).await.unwrap();
         let report: Heartbeat = heartbeat();

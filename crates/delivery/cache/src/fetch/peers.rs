@@ -147,7 +147,8 @@ mod tests {
                 .map(|own| (own.0, above(*own, nodes.iter().copied().filter(|node| node != own), hash)))
                 .collect();
             let mut children: HashMap<&str, usize> = HashMap::new();
-            let (mut roots, mut across) = (0, 0);
+            let mut roots = 0;
+            let mut across = 0;
             for (name, above) in &all {
                 match above.first() {
                     None => roots += 1,

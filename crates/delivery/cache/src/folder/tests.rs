@@ -13,7 +13,8 @@ NarSize: 208
 "
     .parse()
     .unwrap();
-    let (hash, waiting) = (info.path.hash(), folder.incoming("x"));
+    let hash = info.path.hash();
+    let waiting = folder.incoming("x");
     for nar in [None, Some(waiting.clone())] {
         let missing = folder.publish(&info, nar, None, &|_| true).unwrap().unwrap_err();
         assert!(missing.to_string().ends_with("send it again"), "{missing}");

@@ -112,7 +112,8 @@ impl Push {
             return Err(PushError::Pack { path: info.path, source });
         }
         info.url = format!("nar/{}.nar{}", hashes.file_hash.base32(), compression.extension());
-        (info.file_hash, info.file_size) = (Some(hashes.file_hash), Some(hashes.file_size));
+        info.file_hash = Some(hashes.file_hash);
+        info.file_size = Some(hashes.file_size);
         info.compression = compression;
         for key in &self.keys {
             info.sign(key);

@@ -52,7 +52,9 @@ mod tests {
     #[test]
     fn each_caller_has_a_part_over_all_its_connections() {
         let clients = ClientLimitTable::new(&Limits { sending: 16, reading: 1, ..Limits::default() }, 4);
-        let (first, second, other) = (clients.find("n1"), clients.find("n1"), clients.find("n2"));
+        let first = clients.find("n1");
+        let second = clients.find("n1");
+        let other = clients.find("n2");
         let held: Vec<_> = std::iter::from_fn(|| first.sending.try_acquire().ok()).collect();
         assert_eq!(held.len(), 4);
         assert!(second.sending.try_acquire().is_err() && other.sending.try_acquire().is_ok());

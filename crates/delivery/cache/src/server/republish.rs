@@ -49,7 +49,8 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     #[test]
     fn signatures_are_added_and_nothing_else_changes() {
         let [old, new] = ["old", "new"].map(|name| SecretKey::generate(name).unwrap());
-        let (mut published, mut upload) = (info(), info());
+        let mut published = info();
+        let mut upload = info();
         published.sign(&old);
         upload.sign(&new);
         upload.url = "nar/y.nar.xz".into();

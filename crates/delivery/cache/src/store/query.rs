@@ -244,7 +244,8 @@ printf '}'
         let folder = tempfile::tempdir().unwrap();
         let nix = stand_in(folder.path());
         let ask = |number: u32| {
-            let (nix, path) = (Arc::clone(&nix), format!("{number:0>32}-x").parse().unwrap());
+            let nix = Arc::clone(&nix);
+            let path = format!("{number:0>32}-x").parse().unwrap();
             tokio::spawn(async move { nix.info(&StoreDir::default(), path).await })
         };
         let first = ask(1);

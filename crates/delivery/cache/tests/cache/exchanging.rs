@@ -141,7 +141,8 @@ pub(crate) async fn pretender(answer: impl Fn(&str) -> Option<Vec<u8>> + Send + 
 #[tokio::test]
 async fn one_that_lies_is_passed_over_and_told_of() {
     let (origin, path, trusted, _home) = origin(300_000).await;
-    let (narinfo, mut file) = (path.info.to_string(), path.file.clone());
+    let narinfo = path.info.to_string();
+    let mut file = path.file.clone();
     let middle = file.len() / 2;
     file[middle] ^= 1;
     let corrupt = pretender(move |line| {

@@ -28,16 +28,19 @@ fn fetcher(home: &Path, upstreams: &[&str], trusted: &[PublicKey]) -> (Arc<Folde
 pub(crate) async fn between(url: &str, cut_after: Option<u64>) -> (String, Arc<AtomicU64>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = format!("http://{}", listener.local_addr().unwrap());
-    let (address, sent) = (url.strip_prefix("http://").unwrap().to_owned(), Arc::new(AtomicU64::new(0)));
+    let address = url.strip_prefix("http://").unwrap().to_owned();
+    let sent = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&sent);
     tokio::spawn(async move {
         let left = Arc::new(AtomicU64::new(cut_after.unwrap_or(u64::MAX)));
         while let Ok((client, _)) = listener.accept().await {
-            let (address, counted, left) = (address.clone(), Arc::clone(&counted), Arc::clone(&left));
+            let address = address.clone();
+            let counted = Arc::clone(&counted);
+            let left = Arc::clone(&left);
             tokio::spawn(async move {
                 let Ok(server) = TcpStream::connect(address).await else { return };
-                let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-                    (client.into_split(), server.into_split());
+                let (mut from_client, mut to_client) = client.into_split();
+                let (mut from_server, mut to_server) = server.into_split();
                 tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
                 let mut piece = vec![0; 8192];
                 while let Ok(read) = from_server.read(&mut piece).await {
@@ -61,7 +64,8 @@ pub(crate) async fn between(url: &str, cut_after: Option<u64>) -> (String, Arc<A
 
 #[tokio::test]
 async fn what_others_have_comes_through_and_stays() {
-    let (origin_home, home) = (tempdir().unwrap(), tempdir().unwrap());
+    let origin_home = tempdir().unwrap();
+    let home = tempdir().unwrap();
     let (secret, trusted) = key();
     let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 2 << 20), &[]).signed(&secret);
@@ -82,7 +86,8 @@ async fn what_others_have_comes_through_and_stays() {
 
 #[tokio::test]
 async fn many_who_ask_at_once_are_one_request() {
-    let (origin_home, home) = (tempdir().unwrap(), tempdir().unwrap());
+    let origin_home = tempdir().unwrap();
+    let home = tempdir().unwrap();
     let (secret, trusted) = key();
     let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 4 << 20), &[]).signed(&secret);
@@ -92,7 +97,8 @@ async fn many_who_ask_at_once_are_one_request() {
     let serving = Arc::new(Serving::start(fetching(folder, fetcher)).await);
     let clients: Vec<_> = (0..20)
         .map(|_| {
-            let (serving, path) = (Arc::clone(&serving), path.clone());
+            let serving = Arc::clone(&serving);
+            let path = path.clone();
             tokio::spawn(async move {
                 let info = serving.narinfo(path.hash()).await.unwrap();
                 assert!(serving.body(&info.url).await.unwrap() == path.file);
@@ -157,8 +163,11 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
     let mut larger = path.info.clone();
     larger.nar_size = 1 << 40;
     for unpack in [false, true] {
-        let (asked, sent) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (message, then, counted) = (path.info.to_string(), larger.to_string(), Arc::clone(&sent));
+        let asked = Arc::new(AtomicU64::new(0));
+        let sent = Arc::new(AtomicU64::new(0));
+        let message = path.info.to_string();
+        let then = larger.to_string();
+        let counted = Arc::clone(&sent);
         let liar = pretender(move |line| {
             if !line.contains(".narinfo") {
                 counted.fetch_add(1, Ordering::SeqCst);
@@ -167,7 +176,8 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
             let first = asked.fetch_add(1, Ordering::SeqCst) == 0;
             Some(if first { message.clone() } else { then.clone() }.into_bytes())
         });
-        let (home, upstreams) = (tempdir().unwrap(), vec![source(&liar.await)]);
+        let home = tempdir().unwrap();
+        let upstreams = vec![source(&liar.await)];
         let options = FetchOptions { unpack, ..FetchOptions::default() };
         let folder = folder(home.path(), &StoreDir::default());
         Fetcher::with(options, folder, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
@@ -204,7 +214,8 @@ async fn a_source_that_has_it_in_a_form_that_is_not_read_is_passed_over() {
 
 #[tokio::test]
 async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
-    let (origin_home, home) = (tempdir().unwrap(), tempdir().unwrap());
+    let origin_home = tempdir().unwrap();
+    let home = tempdir().unwrap();
     let (secret, trusted) = key();
     let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1000), &[]).signed(&secret);

@@ -15,7 +15,8 @@ fn collection(roots: Option<&[&SamplePath]>, older_than: Duration) -> GcOptions 
 async fn what_no_root_reaches_goes_and_nothing_else() {
     let home = tempdir().unwrap();
     let paths: Vec<SamplePath> = {
-        let (a, b) = (SamplePath::new(1, b"a", &[]), SamplePath::new(2, b"b", &[]));
+        let a = SamplePath::new(1, b"a", &[]);
+        let b = SamplePath::new(2, b"b", &[]);
         let c = SamplePath::new(3, b"c", &[&a]);
         let d = SamplePath::new(4, b"d", &[&c]);
         let e = SamplePath::new(5, b"e", &[&b]);
@@ -48,7 +49,8 @@ async fn what_no_root_reaches_goes_and_nothing_else() {
 fn nothing_goes_while_a_narinfo_cannot_be_read() {
     let home = tempdir().unwrap();
     let kept = folder(home.path(), &StoreDir::default());
-    let (needed, stray) = (SamplePath::new(1, b"needed", &[]), SamplePath::new(2, b"stray", &[]));
+    let needed = SamplePath::new(1, b"needed", &[]);
+    let stray = SamplePath::new(2, b"stray", &[]);
     let root = SamplePath::new(3, b"root", &[&needed]);
     for path in [&needed, &stray, &root] {
         path.write(home.path());

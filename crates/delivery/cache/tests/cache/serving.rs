@@ -180,7 +180,8 @@ pub(crate) fn key() -> (SecretKey, Vec<PublicKey>) {
 
 /// Returns an authority, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM texts.
 pub(crate) fn certificates() -> [String; 3] {
-    let (own, key) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let own = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
     let mut authority = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     // Without a name of its own, the authority would have the same name as the certificate, and they would be confused.

@@ -19,7 +19,8 @@ use crate::serving::{SamplePath, Serving, cache, certificates, client, folder, n
 fn filled() -> (TempDir, SamplePath, SamplePath) {
     let home = tempdir().unwrap();
     folder(home.path(), &StoreDir::default());
-    let (large, small) = (SamplePath::new(1, &noise(1, 24 << 20), &[]), SamplePath::new(2, &noise(2, 2 << 20), &[]));
+    let large = SamplePath::new(1, &noise(1, 24 << 20), &[]);
+    let small = SamplePath::new(2, &noise(2, 2 << 20), &[]);
     large.write(home.path());
     small.write(home.path());
     (home, large, small)

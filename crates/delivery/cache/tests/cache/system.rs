@@ -139,14 +139,17 @@ async fn nix_uploads_and_fetches_over_tls() {
     let kept = folder(&nix.path("cache"), &nix.dir());
     let served = Cache { keys: vec![secret], ..cache(Some(kept)) };
     let serving = Serving::secured(served, Security::Certificate(config)).await;
-    let (netrc, authorities) = (nix.path("netrc"), nix.path("authority.pem"));
+    let netrc = nix.path("netrc");
+    let authorities = nix.path("authority.pem");
     std::fs::write(&netrc, format!("machine 127.0.0.1 login anyone password {TOKEN}\n")).unwrap();
     std::fs::write(&authorities, &authority).unwrap();
-    let (netrc, authorities) = (netrc.to_str().unwrap(), authorities.to_str().unwrap());
+    let netrc = netrc.to_str().unwrap();
+    let authorities = authorities.to_str().unwrap();
 
     let to = format!("{}?compression=zstd", serving.url);
     let upload = ["--to", &to, "--option", "netrc-file", netrc];
-    let (other, keys) = (nix.other("one"), trusted[0].to_string());
+    let other = nix.other("one");
+    let keys = trusted[0].to_string();
     let download = ["--from", &serving.url, "--to", &other, "--option", "trusted-public-keys", &keys];
     for options in [&upload[..], &download[..]] {
         // Without the variable, Nix trusts the system's authorities, which do not include this one.

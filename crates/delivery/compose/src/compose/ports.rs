@@ -143,7 +143,8 @@ impl ServiceDraft {
     }
 
     fn write_ports(&mut self) {
-        let (mut ports, mut publish) = (SourceList::default(), SourceList::default());
+        let mut ports = SourceList::default();
+        let mut publish = SourceList::default();
         let mut names = BTreeSet::new();
         for (index, port) in self.ports.iter().enumerate().filter(|(index, port)| !self.ports[..*index].contains(port))
         {

@@ -115,7 +115,8 @@ fn relate(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<Stri
         let all = drafts.iter().flat_map(|draft| &draft.dependencies);
         all.filter(|(_, condition)| condition == wanted).filter_map(|(name, _)| names.get(name).cloned()).collect()
     };
-    let (jobs, healthy) = (awaited("service_completed_successfully"), awaited("service_healthy"));
+    let jobs = awaited("service_completed_successfully");
+    let healthy = awaited("service_healthy");
     let references = references(drafts);
     let mut users = BTreeMap::<String, Vec<String>>::new();
     for draft in drafts {

@@ -40,7 +40,8 @@ fn code(declaration: &str) -> String {
 fn the_ten_projects_have_these_declarations() {
     let projects = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose")).unwrap();
     for project in projects.map(Result::unwrap) {
-        let (name, files) = (project.file_name().into_string().unwrap(), FixtureFolder(project.path()));
+        let name = project.file_name().into_string().unwrap();
+        let files = FixtureFolder(project.path());
         let declaration = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().declaration;
         insta::assert_snapshot!(name, declaration);
     }

@@ -53,7 +53,8 @@ impl EnvoyGateway<'_> {
             Delivery::Inline => ("STRICT_DNS", "load_assignment", endpoints.clone()),
             Delivery::Xds => ("EDS", "eds_cluster_config", json!({"eds_config": xds_source()})),
         };
-        (cluster["type"], cluster[field]) = (kind.into(), source);
+        cluster["type"] = kind.into();
+        cluster[field] = source;
         (cluster, endpoints)
     }
 

@@ -61,7 +61,8 @@ impl EnvoyGateway<'_> {
     /// Returns the routes of Envoy for one route. Calls of gRPC need another cluster than other requests.
     fn variants(&self, route: &Route) -> Vec<Value> {
         let mut own = json!({"name": route.pattern(), "match": matcher(route), "typed_per_filter_config": filter_settings(route)});
-        let (mut request, mut response) = (route.request_headers.clone(), route.response_headers.clone());
+        let mut request = route.request_headers.clone();
+        let mut response = route.response_headers.clone();
         match &route.to {
             RouteAction::Forward(backends) => {
                 own["route"] = self.forwarding(route, backends, route.http2);

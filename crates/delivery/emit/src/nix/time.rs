@@ -22,7 +22,8 @@ pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
         let _ = writeln!(out, "\n  networking.firewall.allowedUDPPorts = [ {} ];", ports.join(" "));
     }
     for daemon in daemons(time) {
-        let (program, package) = (daemon.program, daemon.package);
+        let program = daemon.program;
+        let package = daemon.package;
         if program == "gpsd" {
             out.push_str("\n  # By this, the agent knows that it must leave the receiver alone.\n");
             out.push_str("  environment.systemPackages = [ pkgs.gpsd ];\n");

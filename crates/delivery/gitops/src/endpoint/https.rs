@@ -56,7 +56,8 @@ impl Host for GitHost {
     fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
         let endpoint = Arc::clone(&self.0);
         Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<Answer, Infallible>> {
-            let (endpoint, slot) = (Arc::clone(&endpoint), Arc::clone(&slot));
+            let endpoint = Arc::clone(&endpoint);
+            let slot = Arc::clone(&slot);
             Box::pin(async move { Ok(answer(&endpoint, &slot, request).await) })
         }))
     }
@@ -103,7 +104,8 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
             Ok(session) => session,
             Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, &error.to_string()),
         };
-    let (input, output) = (session.child.stdin.take(), session.child.stdout.take());
+    let input = session.child.stdin.take();
+    let output = session.child.stdout.take();
     let received = tokio::spawn(pass_body(body, input, 2 * LARGEST_PACKAGE as usize));
     tokio::spawn(session.wait());
     // The answer ends only after the request, because git shows no verdict if its upload is cut off.

@@ -37,7 +37,9 @@ struct Question {
 /// The endpoint does not answer.
 pub fn ask_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
-    let (input, output, errors) = (io::stdin(), io::stdout(), io::stderr());
+    let input = io::stdin();
+    let output = io::stdout();
+    let errors = io::stderr();
     let files = [input.as_fd(), output.as_fd(), errors.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = SendAncillaryBuffer::new(&mut space);

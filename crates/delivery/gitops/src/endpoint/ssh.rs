@@ -67,7 +67,8 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     config.keepalive_interval = Some(Duration::from_secs(15));
     config.nodelay = true;
     let config = Arc::new(config);
-    let (strangers, known) = (Shares::new(STRANGERS.0, STRANGERS.1), Shares::new(KNOWN.0, KNOWN.1));
+    let strangers = Shares::new(STRANGERS.0, STRANGERS.1);
+    let known = Shares::new(KNOWN.0, KNOWN.1);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             // The process has no file descriptor left.
@@ -75,7 +76,9 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
             continue;
         };
         let Some(place) = strangers.take(network(from.ip())) else { continue };
-        let (endpoint, known, config) = (Arc::clone(&endpoint), known.clone(), Arc::clone(&config));
+        let endpoint = Arc::clone(&endpoint);
+        let known = known.clone();
+        let config = Arc::clone(&config);
         let connection =
             Connection { endpoint, known, place: Place::Stranger { _share: place }, activity: Arc::default() };
         tokio::spawn(async move {

@@ -42,8 +42,8 @@ pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
 
 /// Replaces this process by the sandbox's command. It must have only one thread. Returns only if that fails.
 pub fn enter_sandbox(mut arguments: impl Iterator<Item = OsString>) -> io::Error {
-    let (has_users, is_outside) =
-        (arguments.next().is_some_and(|word| word == "users"), arguments.next().is_some_and(|word| word == "outside"));
+    let has_users = arguments.next().is_some_and(|word| word == "users");
+    let is_outside = arguments.next().is_some_and(|word| word == "outside");
     if let Err(error) = prepare(has_users, is_outside) {
         return error;
     }

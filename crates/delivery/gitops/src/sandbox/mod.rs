@@ -141,7 +141,8 @@ impl Sandbox<'_> {
 fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
     const LONGEST: u64 = 4 << 10;
     const MOST: u64 = 16 << 20;
-    let (mut reader, mut line) = (BufReader::new(stderr).take(MOST), Vec::new());
+    let mut reader = BufReader::new(stderr).take(MOST);
+    let mut line = Vec::new();
     while reader.by_ref().take(LONGEST).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
         on_line(String::from_utf8_lossy(&line).trim_end());
         line.clear();
@@ -152,7 +153,8 @@ fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
 
 /// Gives the network namespace of a process its way out.
 fn connect(process: i32, search_path: &OsString) -> Result<(Killed, io::PipeWriter), PushError> {
-    let ((mut ready, signals), (ends, alive)) = (io::pipe()?, io::pipe()?);
+    let (mut ready, signals) = io::pipe()?;
+    let (ends, alive) = io::pipe()?;
     let mut command = Command::new("slirp4netns");
     // Its standard input and output serve as the two pipes, so that it ends even if this process is killed.
     command.args([

@@ -50,7 +50,8 @@ impl<'a> Watchdog<'a> {
                 self.measure_disk(|| first.has_ended(0));
             }
         });
-        let (start, policy) = (Instant::now(), self.sandbox.policy);
+        let start = Instant::now();
+        let policy = self.sandbox.policy;
         loop {
             let has_ended = first.has_ended(INTERVAL);
             // Otherwise many short builds could fill the disk.

@@ -35,7 +35,8 @@ impl Budget {
 
 /// Copies one pack of at most `largest` bytes from `input` to `output`, and reads no further. Returns its number of objects.
 pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, largest: Bytes) -> Result<u32, PushError> {
-    let (inflater, buffer) = (Decompress::new(true), vec![0; 64 << 10]);
+    let inflater = Decompress::new(true);
+    let buffer = vec![0; 64 << 10];
     let mut reader = PackReader { input, output, largest, received: 0, inflated: 0, patched: 0, inflater, buffer };
     if reader.bytes::<8>()? != *b"PACK\0\0\0\x02" {
         return Err(damaged());
@@ -82,7 +83,8 @@ impl PackReader<'_> {
         if kind >= OFFSET_DELTA {
             let mut bytes = start.into_iter();
             let mut next = || number(|| bytes.next().ok_or_else(damaged));
-            let (base, result) = (next()?, next()?);
+            let base = next()?;
+            let result = next()?;
             check_size("a file that is sent as a delta", base.max(result), DELTA)?;
             // Git may have to unpack the base again for each delta.
             self.patched += base.max(result);
@@ -100,11 +102,13 @@ impl PackReader<'_> {
         let mut start = Vec::new();
         self.inflater.reset(true);
         loop {
-            let (read, written) = (self.inflater.total_in(), self.inflater.total_out());
+            let read = self.inflater.total_in();
+            let written = self.inflater.total_out();
             let available = self.input.fill_buf()?;
             let status =
                 self.inflater.decompress(available, &mut self.buffer, FlushDecompress::None).map_err(|_| damaged())?;
-            let (read, written) = (self.inflater.total_in() - read, self.inflater.total_out() - written);
+            let read = self.inflater.total_in() - read;
+            let written = self.inflater.total_out() - written;
             self.output.write_all(&available[..read as usize])?;
             self.input.consume(read as usize);
             self.count(read)?;
@@ -217,7 +221,8 @@ mod tests {
         let pack =
             pack(&[entry(3, 5, &[], b"hello"), entry(3, 0, &[], b""), entry(3, 200_000, &[], &[0; 200_000]), delta(9)]);
         for piece in [1, 7, 1 << 20] {
-            let (sent, mut copy) = ([&pack[..], b"more"].concat(), Vec::new());
+            let sent = [&pack[..], b"more"].concat();
+            let mut copy = Vec::new();
             let mut input = io::BufReader::with_capacity(piece, &sent[..]);
             assert_eq!(copy_pack(&mut input, &mut copy, Bytes::new(10_000)).unwrap(), 4);
             assert_eq!(copy, pack);

@@ -30,7 +30,8 @@ fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link() {
     project.nix.copy_to(std::slice::from_ref(&path), &cache).unwrap();
 
     let node = project.node("substituters =\n");
-    let (root, other) = (at("node/closures/web"), at("node/closures/other"));
+    let root = at("node/closures/web");
+    let other = at("node/closures/other");
     let sources = |keys: &[String]| Sources {
         substituters: vec![cache.clone()],
         trusted_keys: keys.to_vec(),
@@ -101,7 +102,8 @@ fn only_paths_that_are_named_by_their_contents_are_taken_from_a_stranger() {
             Command::new("nix-hash").args(["--type", "sha256", "--flat", "--base32"]).arg(&nar).output().unwrap();
         format!("Hash: sha256:{}", String::from_utf8(output.stdout).unwrap())
     };
-    let (before, mut bytes) = (hash(), fs::read(&nar).unwrap());
+    let before = hash();
+    let mut bytes = fs::read(&nar).unwrap();
     bytes[place..place + 6].copy_from_slice(b"forged");
     fs::write(&nar, bytes).unwrap();
     fs::write(&info, text.replace(&before, &hash())).unwrap();

@@ -16,7 +16,8 @@ fn expressions_read_nothing_outside_of_their_folder() {
     {
         assert!(Command::new("git").args(arguments).current_dir(&home).output().unwrap().status.success());
     }
-    let (home, shop) = (home.display().to_string(), project.folder.path().join("shop").display().to_string());
+    let home = home.display().to_string();
+    let shop = project.folder.path().join("shop").display().to_string();
     fs::create_dir_all(&shop).unwrap();
     std::os::unix::fs::symlink(&home, format!("{shop}/link")).unwrap();
     let system = format!("{}-linux", std::env::consts::ARCH);

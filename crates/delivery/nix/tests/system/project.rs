@@ -51,7 +51,9 @@ impl Project {
     /// Returns a Nix whose store imitates that of another machine with the same store folder.
     pub(crate) fn node(&self, settings: &str) -> Nix {
         let at = |name: &str| self.folder.path().join(name).display().to_string();
-        let (store, real, state) = (at("store"), at("node/store"), at("node/state"));
+        let store = at("store");
+        let real = at("node/store");
+        let state = at("node/state");
         let store = format!("local?store={store}&real={real}&state={state}&log={}", at("node/log"));
         let program = wrapper(&self.folder.path().join("node"), settings);
         Nix::find(NixConfig { program, store: Some(store) }).unwrap()

@@ -81,8 +81,9 @@ mod tests {
             let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, knows_cluster };
             Course::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
         };
-        let (same, moved, reseeded) =
-            (record("first", Some("a")), record("first", Some("b")), record("second", Some("a")));
+        let same = record("first", Some("a"));
+        let moved = record("first", Some("b"));
+        let reseeded = record("second", Some("a"));
         assert_eq!(Course::of(&sample(None, b"a"), None, (&same, &same)), Course::Join);
         assert_eq!(course(Some("web-1"), same.clone(), true, true), Course::Stay);
         assert_eq!(course(Some("web-1"), same, false, false), Course::Stay, "the authority was rotated since");

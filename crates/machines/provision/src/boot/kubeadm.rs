@@ -37,7 +37,8 @@ pub(super) struct KubeadmRun<'a> {
 impl KubeadmRun<'_> {
     /// Founds or joins the cluster, unless the machine has done that. Returns true if it has just now. `data` is a folder of its own.
     pub(super) fn once(&self, data: &Path) -> io::Result<bool> {
-        let (done, file) = (data.join("kubeadm.done"), data.join("kubeadm.yaml"));
+        let done = data.join("kubeadm.done");
+        let file = data.join("kubeadm.yaml");
         // A second `join` would be refused, because the node exists. A second `init` only does what is left.
         if done.exists() || self.kubernetes.control_plane.is_none() && Path::new(KUBELET_CONF).exists() {
             return Ok(false);

@@ -209,7 +209,8 @@ impl Boot {
         }
         fs::create_dir_all(folder).failing_to(format_args!("create {}", folder.display()))?;
         // A repeated request gets the same name. So the copies of a disk that was about to join must each make their own.
-        let (mark, hardware) = (folder.join("joining-on"), facts::hardware(&self.dmi).unwrap_or_default());
+        let mark = folder.join("joining-on");
+        let hardware = facts::hardware(&self.dmi).unwrap_or_default();
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
             IdentityFolder::new(folder).forget_request()?;
             write_private(&mark, hardware.as_bytes()).failing_to("begin to join")?;

@@ -32,7 +32,9 @@ impl Program {
             if !path.metadata()?.is_file() {
                 return Err(io::Error::other("it is not a file"));
             }
-            let (mut file, mut hash, mut piece) = (File::open(path)?, Context::new(&SHA256), vec![0; 256 << 10]);
+            let mut file = File::open(path)?;
+            let mut hash = Context::new(&SHA256);
+            let mut piece = vec![0; 256 << 10];
             loop {
                 match file.read(&mut piece)? {
                     0 => return Ok(HEXLOWER.encode(hash.finish().as_ref())),
@@ -103,7 +105,9 @@ impl Survey {
     /// # Errors
     /// It cannot be reached, or not as root.
     pub fn of(shell: &Shell) -> io::Result<Self> {
-        let (server, agent, git) = (Unit::SERVER, Unit::AGENT, Unit::GIT);
+        let server = Unit::SERVER;
+        let agent = Unit::AGENT;
+        let git = Unit::GIT;
         let output = shell.run(&format!(
             r#"set +e
             command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null | grep -e " --" -e "path={PROGRAM} " || cat {arguments} 2>/dev/null; }}

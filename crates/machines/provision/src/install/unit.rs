@@ -131,7 +131,8 @@ impl Unit {
     }
 
     fn new(name: &'static str, order: &str, command: &str, settings: &str) -> Self {
-        let (role, first_start) = (name.trim_start_matches("icefield-"), first_start_file(name));
+        let role = name.trim_start_matches("icefield-");
+        let first_start = first_start_file(name);
         let text = format!(
             "\
 # Written by Icefield. `systemctl edit {name}` keeps your changes apart from this file.

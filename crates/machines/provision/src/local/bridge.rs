@@ -24,8 +24,8 @@ impl Bridge {
     pub fn create() -> io::Result<Self> {
         for bridge in (0..=u8::MAX).map(|number| Self { number }) {
             let network = bridge.address(0).to_string();
-            let (within, around) =
-                (ip(&["route", "show", "root", &network])?, ip(&["route", "show", "match", &network])?);
+            let within = ip(&["route", "show", "root", &network])?;
+            let around = ip(&["route", "show", "match", &network])?;
             // A route for all of 10/8, as of a VPN, leaves no other choice.
             let is_narrow = |route: &str| {
                 route.split(' ').next().and_then(|to| to.parse::<Ipv4Net>().ok()).is_some_and(|to| to.prefix_len() > 16)

@@ -27,7 +27,8 @@ pub fn has_kvm() -> bool {
 
 /// Returns the command for a machine whose second interface is the tap device `port`.
 pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, url: &str) -> io::Result<Command> {
-    let (name, settings) = (&machine.name, &machine.settings);
+    let name = &machine.name;
+    let settings = &machine.settings;
     let seed = seeds.read(name.as_str())?.ok_or_else(|| io::Error::other(format!("the seed of {name} is gone")))?;
     let mut command = Command::new(PROGRAM);
     command.args(["-name", name.as_str(), "-nodefaults", "-no-user-config", "-display", "none"]);

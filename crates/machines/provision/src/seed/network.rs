@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn addresses_count_up_within_their_network() {
         let shifted = |first: &str, steps| {
-            let (interface, gateway) = ("eth0".parse().unwrap(), "10.0.0.20".parse().ok());
+            let interface = "eth0".parse().unwrap();
+            let gateway = "10.0.0.20".parse().ok();
             let network = Network { interface, address: first.parse().unwrap(), gateway, dns: Vec::new() };
             network.shifted(steps).map(|network| network.address.to_string())
         };

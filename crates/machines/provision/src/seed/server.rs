@@ -142,7 +142,8 @@ mod tests {
     fn a_seed_is_spent_by_joining_and_not_by_reading() {
         let home = tempfile::tempdir().unwrap();
         let folder = SeedFolder::new(home.path());
-        let (own, shared) = (sample(Some("web-1"), b"a"), sample(None, b"a"));
+        let own = sample(Some("web-1"), b"a");
+        let shared = sample(None, b"a");
         folder.write("web-1", &own, None).unwrap();
         folder.write("web", &shared, None).unwrap();
         assert!(folder.write("web", &own, None).is_err(), "a seed is not overwritten");

@@ -62,7 +62,8 @@ impl Messages {
         if let Some(known) = self.errors.iter_mut().find(|known| known.summary == summary) {
             known.count += 1;
         } else if self.errors.len() < Self::KINDS {
-            let (detail, address) = (text(&diagnostic["detail"]).unwrap_or_default(), text(&diagnostic["address"]));
+            let detail = text(&diagnostic["detail"]).unwrap_or_default();
+            let address = text(&diagnostic["address"]);
             let address = address.or_else(|| text(&diagnostic["snippet"]["context"]));
             self.errors.push(RepeatedError { summary, detail, address, count: 1 });
         } else {

@@ -103,7 +103,8 @@ impl Terraform {
             None => drop(fs::remove_file(values)),
         }
         let needs = serde_json::from_str::<Value>(configuration).map_err(io::Error::other)?["terraform"].take();
-        let (needs, mark) = (format!("{}\n{needs}\n", self.program.display()), folder.join(".terraform/icefield"));
+        let needs = format!("{}\n{needs}\n", self.program.display());
+        let mark = folder.join(".terraform/icefield");
         if fs::read_to_string(&mark).is_ok_and(|known| known == needs) {
             return Ok(());
         }
@@ -167,7 +168,8 @@ impl Terraform {
         arguments: &[&str],
         completed: &mut dyn FnMut(Completed),
     ) -> Result<PathBuf, TerraformError> {
-        let (folder, subcommand) = (self.folder(state), arguments[0]);
+        let folder = self.folder(state);
+        let subcommand = arguments[0];
         let [log, errors] = ["log", "errors"].map(|ending| folder.join(format!("{subcommand}.{ending}")));
         let mut command = Command::new("nohup");
         command.arg(&self.program).args([subcommand, "-no-color"]).args(&arguments[1..]).current_dir(&folder);
@@ -185,7 +187,8 @@ impl Terraform {
             self.variables.iter().filter(|(name, value)| name.starts_with("TF_VAR_secret_") && !value.is_empty());
         let mut messages = Messages::hiding(secrets.map(|(_, value)| value.clone()).collect());
         let status = if subcommand == "apply" {
-            let (mut reader, mut line) = (BufReader::new(File::open(&log)?), Vec::new());
+            let mut reader = BufReader::new(File::open(&log)?);
+            let mut line = Vec::new();
             loop {
                 let status = child.try_wait()?;
                 // The last line may be half written.

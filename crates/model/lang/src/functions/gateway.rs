@@ -81,7 +81,8 @@ pub(crate) static GATEWAY: Function = Function {
         let memory = call.field_or("memory", Bytes::new(256 << 20), |arg| arg.bytes());
         let port = ports.get_key_value(Gateway::HTTP).map(|(name, _)| name.clone());
         // Nobody finds a gateway by discovery, so waiting for that would only make a restart longer.
-        let (health, drain) = (port.map(|port| Health::new(Probe::Tcp { port })), Millis::new(0));
+        let health = port.map(|port| Health::new(Probe::Tcp { port }));
+        let drain = Millis::new(0);
         let public = ports.keys().cloned().collect();
         let unit = Unit { ports, public, health, drain, ..Unit::new(Run::Gateway {}, cpu, memory) };
         let service = Service {

@@ -67,7 +67,8 @@ pub(crate) static CONTROL_PLANE: Function = Function {
         example: "pool(\"control\", base = kubernetes_control_plane(\"k8s.example.com:6443\", base = \"std\"))",
     },
     call: |call| {
-        let (endpoint, base) = (call.field("endpoint", endpoint), call.field("base", |arg| arg.name()));
+        let endpoint = call.field("endpoint", endpoint);
+        let base = call.field("base", |arg| arg.name());
         let pods = call.field_or("pods", "10.244.0.0/16".into(), range);
         let services = call.field_or("services", "10.96.0.0/12".into(), range);
         let role = endpoint.map(|endpoint| KubernetesRole::ControlPlane(ControlPlane { endpoint, pods, services }));

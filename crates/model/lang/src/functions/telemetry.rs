@@ -124,7 +124,8 @@ pub(crate) static EMAIL: Function = Function {
     },
     call: |call| {
         let to = call.field("to", |arg| if arg.is_list() { texts(arg) } else { Some(vec![arg.text()?]) });
-        let (sender, server) = (call.field("sender", |arg| arg.text()), call.field("server", |arg| arg.text()));
+        let sender = call.field("sender", |arg| arg.text());
+        let server = call.field("server", |arg| arg.text());
         let login = call.field("login", secret_name);
         let email =
             to.zip(sender).zip(server).map(|((to, sender), server)| EmailReceiver { to, sender, server, login });

@@ -53,7 +53,8 @@ pub(crate) static TERRAFORM_DATA: Function = Function {
 };
 
 fn declare<'v>(call: &mut Call<'_, 'v>, is_data: bool) -> Outcome<'v> {
-    let (kind, name) = (call.field("type", identifier), call.field("name", identifier));
+    let kind = call.field("type", identifier);
+    let name = call.field("name", identifier);
     let settings = call.has("settings").then(|| call.field_or("settings", Settings::new(), settings));
     let (Some(kind), Some(name)) = (kind, name) else { return Outcome::Invalid };
     let address = Address { is_data, kind, name };
@@ -79,7 +80,8 @@ pub(crate) static TERRAFORM_OUTPUT: Function = Function {
         example: "env = {\"BUCKET\": terraform_output(\"uploads\", terraform(\"aws_s3_bucket\", \"uploads\", {}).id)}",
     },
     call: |call| {
-        let (name, value) = (call.field("name", |arg| arg.name()), call.field("value", text));
+        let name = call.field("name", |arg| arg.name());
+        let value = call.field("value", text);
         let namespace = call.field("namespace", |arg| arg.name());
         let (Some(name), Some(value)) = (name, value) else { return Outcome::Invalid };
         let mut declarations = call.session.declarations.borrow_mut();
@@ -107,7 +109,8 @@ pub(crate) static TERRAFORM_BACKEND: Function = Function {
         example: "terraform_backend(\"s3\", {\"bucket\": \"states\", \"key\": \"shop/{state}\", \"use_lockfile\": True})",
     },
     call: |call| {
-        let (kind, settings) = (call.field("type", identifier), call.field("settings", settings));
+        let kind = call.field("type", identifier);
+        let settings = call.field("settings", settings);
         let declared = &mut call.session.declarations.borrow_mut().infrastructure;
         if declared.all.backend.is_some() {
             call.session.report(Report::new(Location::callee(&call.site), "there is a backend already"));
@@ -138,8 +141,10 @@ pub(crate) static PROVIDER: Function = Function {
         example: "provider(\"aws\", {\"region\": \"eu-central-1\"})",
     },
     call: |call| {
-        let (name, settings) = (call.field("name", identifier), call.field_or("settings", Settings::new(), settings));
-        let (source, version) = (call.field("source", |arg| arg.text()), call.field("version", |arg| arg.text()));
+        let name = call.field("name", identifier);
+        let settings = call.field_or("settings", Settings::new(), settings);
+        let source = call.field("source", |arg| arg.text());
+        let version = call.field("version", |arg| arg.text());
         let mut declarations = call.session.declarations.borrow_mut();
         if let Some(name) = name.filter(|_| declarations.count(call)) {
             let declared = &mut declarations.infrastructure;
@@ -182,7 +187,8 @@ pub(crate) static PORT_OF: Function = Function {
         example: "number = port_of(\"web\", \"http\")",
     },
     call: |call| {
-        let (service, port) = (call.field("service", |arg| arg.service_name()), call.field("port", |arg| arg.name()));
+        let service = call.field("service", |arg| arg.service_name());
+        let port = call.field("port", |arg| arg.name());
         reference(service.zip(port).map(|(service, port)| Target::Port(service, port)))
     },
 };

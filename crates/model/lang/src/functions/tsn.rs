@@ -35,7 +35,8 @@ pub(crate) static FLOW: Function = Function {
         let [every, deadline] = ["every", "deadline"].map(|name| call.field(name, |arg| arg.nanos()));
         let bytes = call.field("bytes", |arg| arg.whole(1, PeriodicFlow::MAX_BYTES.into()));
         declare(call, |network| {
-            let (every, deadline) = (every?, deadline.or(every)?);
+            let every = every?;
+            let deadline = deadline.unwrap_or(every);
             network.flows.push(PeriodicFlow { name: name?, source: source?, to: to?, every, bytes: bytes?, deadline });
             Some(Part::Flow(network.flows.len() - 1))
         })

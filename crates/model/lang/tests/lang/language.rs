@@ -251,7 +251,8 @@ fn traffic_is_no_part_of_what_runs() {
         let place = "run = exec(['true']), namespace = 'shop'";
         good(&format!("cluster('c')\nnamespace('shop')\nservice('api', {place})\nservice('web', {place}, {traffic})\n"))
     };
-    let (silent, talking) = (file("").resolve(), file("talks_to = {'api': '20MiB'}").resolve());
+    let silent = file("").resolve();
+    let talking = file("talks_to = {'api': '20MiB'}").resolve();
     let web = &talking.services["shop/web"];
     assert_eq!(web.rules.talks_to, [("shop/api".parse().unwrap(), Bytes::new(20 << 20))].into());
     assert_eq!(web.revision(), silent.services["shop/web"].revision());

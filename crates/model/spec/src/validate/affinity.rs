@@ -36,7 +36,8 @@ impl<'a> Check<'a> {
                     Some("to have its replicas on one node, name it in keep_with".into());
             }
             if traffic.get() == 0 || *traffic > Rules::MAX_TRAFFIC {
-                let (other, most) = (other.as_str(), Rules::MAX_TRAFFIC);
+                let other = other.as_str();
+                let most = Rules::MAX_TRAFFIC;
                 self.report(
                     path,
                     format!("the traffic with {other:?} must be more than 0 and at most {most} per second"),

@@ -37,7 +37,8 @@ impl Check<'_> {
     /// Checks the settings by which the cluster chooses the size of replicas.
     pub(super) fn autosize(&mut self, path: &str, unit: &Unit) {
         let Some(auto) = &unit.autosize else { return };
-        let (cpu, memory) = (format!("{path}.cpu"), format!("{path}.memory"));
+        let cpu = format!("{path}.cpu");
+        let memory = format!("{path}.memory");
         self.day(if auto.cpu.is_some() { &cpu } else { &memory }, auto.day);
         self.bounds(&cpu, auto.cpu, unit.cpu);
         self.bounds(&memory, auto.memory, unit.memory);

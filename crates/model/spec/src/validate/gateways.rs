@@ -136,7 +136,8 @@ impl Check<'_> {
         for backend in backends {
             let found = self.find_or_report(at, &backend.service.clone().into());
             let Some(service) = found.and_then(|found| self.spec.services.get(found)) else { continue };
-            let (name, ports) = (&backend.service, &service.unit.ports);
+            let name = &backend.service;
+            let ports = &service.unit.ports;
             let (message, help) = match (backend.port_of(ports), &backend.port, ports.keys().next()) {
                 _ if service.gateway.is_some() => {
                     (format!("{name} is a gateway, so requests could go in circles"), None)

@@ -323,15 +323,18 @@ fn a_node_that_is_known_by_a_name_is_where_that_was_looked_up() {
 
 #[tokio::test]
 async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_them() {
-    let (web, mut listed) = ("web".parse().unwrap(), Zone::new());
+    let web = "web".parse().unwrap();
+    let mut listed = Zone::new();
     listed.set_cluster(&label("prod"));
     listed.list(&web);
-    let (lacking, zone) = (listed.lacking(), std::sync::Arc::new(parking_lot::RwLock::new(listed)));
+    let lacking = listed.lacking();
+    let zone = std::sync::Arc::new(parking_lot::RwLock::new(listed));
     let forward = crate::Forward::To(Vec::new());
     let resolver = crate::resolver::Resolver::new(zone.clone(), &forward, ([127, 0, 0, 1], 53).into(), 1);
     let mut query = Builder::new_vec().question();
     query.push((Domain::<Vec<u8>>::from_chars("web.icefield".chars()).unwrap(), Rtype::A)).unwrap();
-    let (query, mut out) = (query.finish(), Vec::new());
+    let query = query.finish();
+    let mut out = Vec::new();
     let fetch = async {
         lacking.notified().await;
         let mut zone = zone.write();

@@ -73,7 +73,8 @@ pub(super) struct Connection {
 /// Serves a connection without TLS: HTTP/1.1, or HTTP/2 if the client begins with its preface, as those of gRPC do.
 pub(crate) async fn serve_plain(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot, role: Role) {
     // Programs open connections before they need them.
-    let (mut start, patience) = ([0; 3], if matches!(role, Role::Gateway) { GREETING } else { IDLE });
+    let mut start = [0; 3];
+    let patience = if matches!(role, Role::Gateway) { GREETING } else { IDLE };
     if let Ok(Ok(1..)) = timeout(patience, socket.peek(&mut start)).await {
         Connection::new(proxy, slot, role, false).serve(socket, start == PREFACE).await;
     }
@@ -150,7 +151,9 @@ impl Connection {
 
     /// Drives a connection until it ends. An idle one is asked to `close`, and dropped if it stays idle.
     async fn watch<F: Future>(&self, mut served: Pin<&mut F>, is_http2: bool, close: impl Fn(Pin<&mut F>)) {
-        let (mut idle, mut seen, mut is_draining) = (Duration::ZERO, 0, false);
+        let mut idle = Duration::ZERO;
+        let mut seen = 0;
+        let mut is_draining = false;
         loop {
             let (step, limit) = if is_draining { (IDLE_DRAINING / 4, IDLE_DRAINING) } else { (IDLE / 12, IDLE) };
             tokio::select! {

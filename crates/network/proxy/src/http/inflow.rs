@@ -78,8 +78,8 @@ mod tests {
 
     /// Sends a request of HTTP/2 with the body `ab`, and then the frame `last`. Returns true if its upload ends without an error.
     async fn is_complete(last: &[u8]) -> bool {
-        let ((near, mut far), (sender, mut receiver)) =
-            (tokio::io::duplex(1_000), tokio::sync::mpsc::unbounded_channel());
+        let (near, mut far) = tokio::io::duplex(1_000);
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             sender.send(Inflow::new(request.into_body(), Version::HTTP_2)).unwrap();
             std::future::pending::<Result<Response<String>, BoxError>>()
@@ -106,7 +106,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_that_is_reset_without_an_error_is_not_complete() {
-        let (end_stream, reset) = (b"\0\0\0\0\x01\0\0\0\x01", b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\0");
+        let end_stream = b"\0\0\0\0\x01\0\0\0\x01";
+        let reset = b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\0";
         assert_eq!([is_complete(end_stream).await, is_complete(reset).await], [true, false]);
     }
 }

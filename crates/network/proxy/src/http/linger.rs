@@ -86,7 +86,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_endless_upload_is_dropped_for_a_limited_time() {
-        let ((near, mut far), start) = (tokio::io::duplex(100), std::time::Instant::now());
+        let (near, mut far) = tokio::io::duplex(100);
+        let start = std::time::Instant::now();
         let closing = async { Lingering::new(near, || true).shutdown().await };
         let uploading = async {
             assert_eq!(far.read(&mut [0]).await.unwrap(), 0);

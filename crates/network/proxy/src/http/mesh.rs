@@ -37,7 +37,9 @@ pub(super) async fn answer(
             (mesh.replicas_at(*target), Some(Arc::clone(caller)))
         }
         Role::Inbound(call) => {
-            let (method, path, replica) = (request.method().as_str(), request.uri().path(), call.replica(mesh));
+            let method = request.method().as_str();
+            let path = request.uri().path();
+            let replica = call.replica(mesh);
             if replica.is_some()
                 && !call.admits(&connection.proxy, mesh, (method, path), target::lenient_path(path).as_deref())
             {

@@ -219,8 +219,10 @@ impl Lease {
 /// Returns a request with the body of `request`, and a copy of its head.
 pub(super) fn take_copy(request: &mut Request<Upload>) -> Request<Upload> {
     let mut copy = Request::new(std::mem::take(request.body_mut()));
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.version_mut() = request.version();
+    *copy.headers_mut() = request.headers().clone();
     copy
 }
 
@@ -242,7 +244,8 @@ async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http
 }
 
 async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<Upload>, NotConnected> {
-    let (owner, was_ejected) = (caller.map(|caller| &caller.name), replica.is_ejected());
+    let owner = caller.map(|caller| &caller.name);
+    let was_ejected = replica.is_ejected();
     let _alone = replica.pool.opening.lock().await;
     if let Some(sender) = replica.pool.share_http2(owner) {
         return Ok(sender);
@@ -297,7 +300,8 @@ impl Body for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let (replica, now) = (&self.load.0, Instant::now());
+        let replica = &self.load.0;
+        let now = Instant::now();
         if let Some(start) = self.waits_since {
             replica.record.lock().add_abandoned(now - start, now);
         }

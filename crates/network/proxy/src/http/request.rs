@@ -52,7 +52,9 @@ pub(super) async fn handle(
     connection: Arc<Connection>,
     request: Box<Request<Inflow>>,
 ) -> Result<Response<Download>, Infallible> {
-    let (table, version, is_head) = (connection.proxy.table(), request.version(), request.method() == Method::HEAD);
+    let table = connection.proxy.table();
+    let version = request.version();
+    let is_head = request.method() == Method::HEAD;
     let mut exchange = Exchange::new(connection, &table, &request);
     exchange.set_waiting(true);
     let mut response = exchange.answer(table, request).await.unwrap_or_else(Refusal::into_response);
@@ -72,7 +74,8 @@ pub(super) async fn handle(
 /// Makes the length and the body of an answer agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
 fn correct_length(response: &mut Response<Content>, is_head: bool) {
     let has_no_body = is_head || response.status() == StatusCode::NOT_MODIFIED;
-    let (is_fixed, length) = (matches!(response.body(), Content::Fixed(_)), response.body().size_hint().exact());
+    let is_fixed = matches!(response.body(), Content::Fixed(_));
+    let length = response.body().size_hint().exact();
     if response.status() == StatusCode::NO_CONTENT || response.status().is_informational() {
         response.headers_mut().remove(CONTENT_LENGTH);
     } else if let Some(length) =
@@ -87,7 +90,8 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
 
 impl Exchange {
     fn new(connection: Arc<Connection>, table: &Table, request: &Request<Inflow>) -> Self {
-        let (method, uri) = (request.method(), request.uri());
+        let method = request.method();
+        let uri = request.uri();
         let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
         Self {
             ruled: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
@@ -149,7 +153,8 @@ impl Exchange {
         }
         let authority =
             self.authority.as_ref().filter(|_| request.method() != Method::CONNECT).ok_or(Refusal::Malformed)?;
-        let (host, path) = (target::host(authority), request.uri().path());
+        let host = target::host(authority);
+        let path = request.uri().path();
         if let Some(answer) =
             path.strip_prefix(ACME_PATH).and_then(|token| table.certificates.http_challenges.get(token))
         {
@@ -203,7 +208,8 @@ impl Exchange {
 
     /// Checks the login, and gets the answer from where the route leads.
     async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Refusal> {
-        let (route, timeout) = (&rule.route, rule.route.timeout.unwrap_or(Route::TIMEOUT).duration());
+        let route = &rule.route;
+        let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
         let websocket = upstream::websocket(&mut request);
         let host = self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok());
         headers::forward(request.headers_mut(), self.client, host.ok_or(Refusal::Malformed)?);
@@ -244,7 +250,8 @@ fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Ref
 
 /// Makes the request for a replica from that of a client.
 fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<Box<Request<Upload>>, Refusal> {
-    let (route, (mut head, body)) = (&rule.route, request.into_parts());
+    let route = &rule.route;
+    let (mut head, body) = request.into_parts();
     let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Refusal::Malformed)?;
     if let Some(prefix) = &route.strip {
         headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
@@ -274,11 +281,15 @@ impl Drop for Exchange {
         let _ = self.connection.cancelled.fetch_update(Relaxed, Relaxed, count);
         let Some((method, uri, version)) = self.logged.as_deref() else { return };
         // The query is left out, because it often holds tokens.
-        let (method, path) = (method.as_str(), uri.path());
-        let (method, path) = (&method[..method.len().min(16)], &path[..path.floor_char_boundary(512)]);
-        let (client, host) = (self.client.address, self.authority.as_ref().map_or("-", Authority::host));
+        let method = method.as_str();
+        let path = uri.path();
+        let method = &method[..method.len().min(16)];
+        let path = &path[..path.floor_char_boundary(512)];
+        let client = self.client.address;
+        let host = self.authority.as_ref().map_or("-", Authority::host);
         // As in nginx, 499 says that the client has not waited.
-        let (status, bytes) = (self.status.map_or(499, |status| status.as_u16()), self.bytes);
+        let status = self.status.map_or(499, |status| status.as_u16());
+        let bytes = self.bytes;
         let time = self.start.elapsed().as_secs_f64() * 1e3;
         let to: &dyn std::fmt::Display = self.replica.as_ref().map_or(&"-", |address| address);
         self.connection.proxy.log.add(format_args!(

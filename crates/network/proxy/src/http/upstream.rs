@@ -51,7 +51,8 @@ pub(super) fn request_for(
     is_http2: bool,
 ) -> Result<Box<Request<Upload>>, Refusal> {
     head.extensions.clear();
-    (head.version, head.uri) = (Version::HTTP_11, target);
+    head.version = Version::HTTP_11;
+    head.uri = target;
     // The length comes from the body as it was parsed, and from no header.
     match body.size_hint().exact() {
         Some(0) if !head.headers.contains_key(CONTENT_LENGTH) => {}
@@ -65,7 +66,8 @@ pub(super) fn request_for(
     if is_http2 {
         let host = head.headers.remove(HOST).ok_or(Refusal::Malformed)?;
         let uri = hyper::http::uri::Builder::from(head.uri).scheme("http").authority(host.as_bytes());
-        (head.version, head.uri) = (Version::HTTP_2, uri.build().map_err(|_| Refusal::Malformed)?);
+        head.uri = uri.build().map_err(|_| Refusal::Malformed)?;
+        head.version = Version::HTTP_2;
     } else {
         head.headers.remove(TE);
     }
@@ -104,14 +106,17 @@ impl Upstream<'_> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
         let mut answer = pin!(self.attempts(request, upload.as_deref()));
-        let (steps, mut silent, mut uploaded) = (if upload.is_some() { 8 } else { 1 }, 0, 0);
+        let steps = if upload.is_some() { 8 } else { 1 };
+        let mut silent = 0;
+        let mut uploaded = 0;
         let result = loop {
             let Some(timeout) = timeout else { break (&mut answer).await };
             if let Ok(result) = tokio::time::timeout(timeout / steps, &mut answer).await {
                 break result;
             }
             let bytes = upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed));
-            (silent, uploaded) = (if bytes == uploaded { silent + 1 } else { 0 }, bytes);
+            silent = if bytes == uploaded { silent + 1 } else { 0 };
+            uploaded = bytes;
             if silent == steps {
                 break Err(Refusal::Timeout);
             }
@@ -135,7 +140,8 @@ impl Upstream<'_> {
             let mut lease = Lease::new(load, start, is_repeated);
             let result = lease.send(&mut request, self.caller).await;
             let copy = || upload.map_or(Some(Upload::Empty), UploadProgress::repeat);
-            let (now, replica) = (Instant::now(), &lease.load.0);
+            let now = Instant::now();
+            let replica = &lease.load.0;
             let is_of_proxy =
                 |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE);
             let (again, refusal) = match result {
@@ -180,7 +186,8 @@ fn open_websocket(
 ) {
     let replica = hyper::upgrade::on(&mut *response);
     let lease = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
-    let (proxy, owner) = (Arc::clone(&connection.proxy), (connection.slot.address, Arc::default()));
+    let proxy = Arc::clone(&connection.proxy);
+    let owner = (connection.slot.address, Arc::default());
     proxy.spawn_for(owner, async move {
         if let Ok((client, replica)) = tokio::try_join!(client, replica) {
             let mut client = TokioIo::new(client);

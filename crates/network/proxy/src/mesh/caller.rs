@@ -27,7 +27,8 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
         IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, address.port())),
         IpAddr::V6(_) => None,
     };
-    let (own, peer) = (v4(socket.local_addr().ok()?)?, v4(socket.peer_addr().ok()?)?);
+    let own = v4(socket.local_addr().ok()?)?;
+    let peer = v4(socket.peer_addr().ok()?)?;
     let identities = Arc::clone(&proxy.table().mesh.identities);
     if !proxy.table().mesh.is_redirected {
         return tokio::task::spawn_blocking(move || by_socket(&identities, own, peer)).await.ok()?;
@@ -82,7 +83,8 @@ fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)
         SocketFlags::CLOEXEC,
         Some(netlink::SOCK_DIAG),
     );
-    let (kernel, mut answer) = (kernel.ok()?, [0; 88]);
+    let kernel = kernel.ok()?;
+    let mut answer = [0; 88];
     rustix::net::send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
     rustix::net::recv(&kernel, &mut answer, RecvFlags::DONTWAIT).ok()?;
     let number = |at: usize| u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]]);

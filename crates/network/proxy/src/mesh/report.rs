@@ -74,7 +74,8 @@ pub(crate) fn follow_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
 }
 
 async fn keep_reporting(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
-    let (mut changes, mut written) = (proxy.table.changes(), None);
+    let mut changes = proxy.table.changes();
+    let mut written = None;
     loop {
         let table = proxy.table();
         let problem = sockets.follow(proxy, &table.mesh);

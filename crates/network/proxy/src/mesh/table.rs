@@ -60,9 +60,11 @@ impl Identities {
         let Some(mesh) = &config.mesh else { return Self::default() };
         let bundle = Bundle::from_pem(&mesh.authorities).ok();
         let identity = |(name, local): (&ServiceName, &LocalService)| {
-            let (bundle, credential) = (bundle.as_ref()?, ServiceCredential::from_pem(&local.credential).ok()?);
+            let bundle = bundle.as_ref()?;
+            let credential = ServiceCredential::from_pem(&local.credential).ok()?;
             let rules = Revision::of(&(mesh.report_only, &local.allow));
-            let (client, server) = (credential.client_config(bundle), credential.server_config(bundle));
+            let client = credential.client_config(bundle);
+            let server = credential.server_config(bundle);
             Some((name.clone(), Arc::new(Identity { name: name.clone(), local: local.clone(), rules, client, server })))
         };
         Self { all: mesh.local.iter().filter_map(identity).collect(), config: Some(Revision::of(mesh)) }

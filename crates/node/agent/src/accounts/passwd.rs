@@ -132,7 +132,10 @@ mod tests {
     fn a_replica_sees_its_user_among_the_others() {
         let folder = tempfile::tempdir().unwrap();
         let mut account = passwd().find(&SystemUser::root()).unwrap();
-        (account.name, account.uid, account.gid, account.home) = ("web".into(), 70_001, 70_001, "/a:b".into());
+        account.name = "web".into();
+        account.uid = 70_001;
+        account.gid = 70_001;
+        account.home = "/a:b".into();
         passwd().write_with(&account, folder.path()).unwrap();
         let text = fs::read_to_string(folder.path().join("passwd")).unwrap();
         assert!(text.starts_with("web:x:70001:70001::/:/bin/sh\nroot:x:0:0:"), "{text}");

@@ -301,7 +301,8 @@ impl Attempt {
     }
 
     fn set_step(&mut self, step: Step) {
-        (self.step, self.tries) = (step, 0);
+        self.step = step;
+        self.tries = 0;
         if matches!(step, Step::Active | Step::RolledBack | Step::Failed) {
             self.deadline = None;
         }

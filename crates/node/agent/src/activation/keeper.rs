@@ -185,7 +185,9 @@ impl Activation {
         let needs_restart = self.host.state(Some(&wanted.path)).needs_restart;
         let machine = MachineState { needs_restart, ..machine.clone() };
         self.attempt = Some(Attempt::begin(wanted.clone(), input.generation, &machine, clock));
-        (self.carried_out, self.well_since, self.drift) = (None, None, Vec::new());
+        self.carried_out = None;
+        self.well_since = None;
+        self.drift = Vec::new();
     }
 
     /// Saves the attempt to disk. Returns false if that fails; nothing else may be done then.
@@ -232,7 +234,8 @@ impl Activation {
         if let Some(attempt) = &mut self.attempt {
             attempt.on_result(result.map_err(|error| error.to_string()), &machine, &clock);
             self.carried_out = Some((step, attempt.tries)).filter(|_| !failed);
-            (self.well_since, self.last_check) = (None, None);
+            self.well_since = None;
+            self.last_check = None;
             if failed && attempt.step == step {
                 sleep(PAUSE).await;
             }
@@ -334,7 +337,8 @@ impl Activation {
         if let Some(attempt) = &self.attempt {
             new.state = attempt.step.state();
             new.system = Some(attempt.wanted.path.clone());
-            (new.asked, new.generation) = (attempt.wanted.asked, attempt.generation);
+            new.asked = attempt.wanted.asked;
+            new.generation = attempt.generation;
             new.message = match new.state {
                 SystemState::Confirming => self.confirmation.as_str().into(),
                 _ => attempt.reason.as_str().into(),

@@ -91,7 +91,10 @@ impl Model {
                 self.profile = Some(PreviousSystem { system: path.clone(), number: Some(number) });
             }
             MachineChange::RestoreProfile(before) => self.profile = Some(before.clone()),
-            MachineChange::Switch(path) => (self.running, self.next) = (path.clone(), path.clone()),
+            MachineChange::Switch(path) => {
+                self.running = path.clone();
+                self.next = path.clone();
+            }
             MachineChange::Boot(path) => self.next = path.clone(),
             MachineChange::Reboot => self.reboot(),
         }
@@ -108,7 +111,8 @@ impl Model {
 fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> bool) {
     for _ in 0..100 {
         let Some(action) = attempt.action() else { return };
-        let (step, boots) = (attempt.step, model.boots);
+        let step = attempt.step;
+        let boots = model.boots;
         let result = if fails(step) { Err("it broke".to_owned()) } else { Ok(()) };
         if result.is_ok() {
             model.carry_out(&action);

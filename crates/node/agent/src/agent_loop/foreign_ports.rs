@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn a_port_is_left_alone_for_a_while() {
-        let (mut ports, start) = (ForeignPorts::default(), Duration::from_secs(5));
+        let mut ports = ForeignPorts::default();
+        let start = Duration::from_secs(5);
         assert_eq!(ports.next(), None);
         ports.add(20_001, start);
         ports.add(20_000, start + AVOIDED_FOR / 2);

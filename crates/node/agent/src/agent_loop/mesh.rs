@@ -158,7 +158,8 @@ impl AgentLoop {
                 own.users.insert(user);
             }
         }
-        let (address, targets) = (plan.address.clone(), book.targets.clone());
+        let address = plan.address.clone();
+        let targets = book.targets.clone();
         MeshConfig {
             address,
             is_redirected: book.is_redirected,

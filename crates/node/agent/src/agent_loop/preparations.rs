@@ -61,8 +61,11 @@ impl Preparations {
                 0 => Duration::ZERO,
                 failures => PAUSE.0.saturating_mul(1 << (failures - 1).min(16)).min(PAUSE.1),
             };
-            let (revision, unit, system) = (*revision, Arc::clone(&planned.unit), plan.system.clone());
-            let (turn, drivers) = (Arc::clone(&self.turn), Arc::clone(drivers));
+            let revision = *revision;
+            let unit = Arc::clone(&planned.unit);
+            let system = plan.system.clone();
+            let turn = Arc::clone(&self.turn);
+            let drivers = Arc::clone(drivers);
             tasks.spawn(async move {
                 tokio::time::sleep(pause).await;
                 let result = in_turn(&turn, move || driver.prepare(&drivers.host, &unit, &system)).await;
@@ -92,7 +95,8 @@ impl Preparations {
 
     /// Has the drivers delete what they have made of packages that are gone.
     pub(super) fn tidy(&self, drivers: &Arc<Drivers>) {
-        let (turn, drivers) = (Arc::clone(&self.turn), Arc::clone(drivers));
+        let turn = Arc::clone(&self.turn);
+        let drivers = Arc::clone(drivers);
         tokio::spawn(async move {
             in_turn(&turn, move || {
                 drivers.tidy();

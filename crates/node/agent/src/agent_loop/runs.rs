@@ -252,7 +252,8 @@ impl Runs {
             // An earlier agent may have started the process, so its secrets are read from its environment.
             secrets = order.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
             let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
-            (replica.shim, replica.enter) = (with("check"), order.sandbox.as_ref().map(|_| with("command")));
+            replica.shim = with("check");
+            replica.enter = order.sandbox.as_ref().map(|_| with("command"));
         }
         let id = id.clone();
         tasks.spawn(async move {

@@ -145,7 +145,8 @@ impl AgentLoop {
             link.follow_trust(keyring, IdentityFolder::new(home.root()), configured, &servers);
         }
         let events = self.tasks.events();
-        let (node, address) = (self.config.node.clone(), self.config.address.clone());
+        let node = self.config.node.clone();
+        let address = self.config.address.clone();
         link.tasks.spawn(
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );

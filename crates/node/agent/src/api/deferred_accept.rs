@@ -10,7 +10,8 @@ use tokio::net::TcpListener;
 /// Another node checks five times a second that this machine answers a handshake. Without this, each check would wake the agent.
 #[expect(unsafe_code, reason = "neither rustix nor socket2 has this option")]
 pub(crate) fn defer_accept(listener: &TcpListener) -> io::Result<()> {
-    let (socket, seconds): (_, libc::c_int) = (listener.as_raw_fd(), 1);
+    let socket = listener.as_raw_fd();
+    let seconds: libc::c_int = 1;
     let size = size_of_val(&seconds) as libc::socklen_t;
     // SAFETY: the call reads `size` bytes of `seconds`, and keeps no pointer.
     match unsafe {

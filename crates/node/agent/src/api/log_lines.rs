@@ -225,7 +225,8 @@ impl LogLines {
         if piece.inode != self.inode || piece.start < self.end {
             self.times = LineTimes::find(self.reader.path(), piece.inode);
         }
-        (self.inode, self.end) = (piece.inode, piece.start + piece.bytes.len() as u64);
+        self.inode = piece.inode;
+        self.end = piece.start + piece.bytes.len() as u64;
         self.times.read(piece.start, self.end);
     }
 }

@@ -183,8 +183,10 @@ mod tests {
             let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(600), now).unwrap();
             Credential::new(chain, key).unwrap()
         };
-        let (node, s3) = (issue(Identity::Node(name("n1"))), issue(Identity::Server(name("s3"))));
-        let (revoked, starts) = (s3.identity().clone(), s3.chain().starts());
+        let node = issue(Identity::Node(name("n1")));
+        let s3 = issue(Identity::Server(name("s3")));
+        let revoked = s3.identity().clone();
+        let starts = s3.chain().starts();
         let content = |credential| KeyringContent::new(Bundle::from(&authority), Some(credential));
         let servers = vec![KnownServer { name: "s3".into(), url: String::new(), key: Some(s3.chain().key()) }];
         let keyring = Keyring::new(KeyringContent { servers, ..content(node) });

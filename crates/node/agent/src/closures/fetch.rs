@@ -195,8 +195,8 @@ mod tests {
             ignore_answer_cache: false,
         };
         let security = Security::Plain(LocalToken::generate().unwrap());
-        let (node, servers) =
-            ("n1".parse().unwrap(), Servers::new(&["http://127.0.0.1:1".into()], &security, &"n1".parse().unwrap()));
+        let node = "n1".parse().unwrap();
+        let servers = Servers::new(&["http://127.0.0.1:1".into()], &security, &"n1".parse().unwrap());
         let config = ExchangeConfig { listen: ([127, 0, 0, 1], 0).into(), authorities: "/nowhere".into() };
         let folders = Home::new(home.path());
         let parts = folders.fetching();

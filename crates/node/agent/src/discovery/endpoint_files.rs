@@ -165,7 +165,8 @@ mod tests {
         files.use_only(used(), Arc::default());
         assert_eq!((text().unwrap().as_str(), files.revisions()[&api]), ("[]\n", None));
 
-        let (node, http) = (Name::new("n1").unwrap(), Name::new("http").unwrap());
+        let node = Name::new("n1").unwrap();
+        let http = Name::new("http").unwrap();
         let endpoint = Endpoint {
             index: ReplicaIndex::new(0),
             node,

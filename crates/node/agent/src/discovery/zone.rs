@@ -105,7 +105,8 @@ impl Discovery {
         mesh.mark_changed();
         let lacking = self.zone.read().lacking();
         let mut failures = 0;
-        let (mut written, mut is_written) = (None::<Instant>, true);
+        let mut written = None::<Instant>;
+        let mut is_written = true;
         'request: loop {
             let sent = Instant::now();
             let long = jitter(Self::WAIT).max(icefield_client::Pace::long_poll(servers.every()));
@@ -159,7 +160,8 @@ impl Discovery {
                 sleep(self.timings.retry).await;
             }
             if !is_written && written.is_none_or(|written| written.elapsed() >= Self::WRITE_APART) {
-                (written, is_written) = (Some(Instant::now()), self.write());
+                written = Some(Instant::now());
+                is_written = self.write();
             }
         }
     }
@@ -339,8 +341,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut discovery = Discovery::open(&Home::new(folder.path()), Timings::default());
         let mut apply = |mut news: serde_json::Value| {
-            (news["on_demand"], news["directory"], news["services"]) =
-                (true.into(), json!(Revision::of(&news)), json!({}));
+            news["directory"] = json!(Revision::of(&news));
+            news["on_demand"] = true.into();
+            news["services"] = json!({});
             assert!(discovery.apply_news(serde_json::from_value(news).unwrap()));
         };
         apply(json!({"names": ["api", "web"]}));
@@ -353,7 +356,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let home = Home::new(folder.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));
-        let (mut silent, mut talking) = (listen().await.unwrap(), listen().await.unwrap());
+        let mut silent = listen().await.unwrap();
+        let mut talking = listen().await.unwrap();
         let urls = [&silent, &talking].map(|listener| format!("http://{}", listener.local_addr().unwrap()));
         let servers = Servers::new(&urls, &Security::Plain(LocalToken::generate().unwrap()), &"n1".parse().unwrap());
         if servers.client().preferred() == 1 {

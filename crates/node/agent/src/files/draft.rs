@@ -202,7 +202,8 @@ mod tests {
     }
 
     fn rendered(unit: &Unit, folder: &Path, secret: &[u8]) -> Result<Vec<RenderedFile>, String> {
-        let (service, revision) = (name("web"), unit.revision());
+        let service = name("web");
+        let revision = unit.revision();
         let context = ReplicaContext {
             cluster: &service,
             service: &service.clone().into(),

@@ -54,7 +54,8 @@ fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
     // The limits of the guest's kernel are not the operator's, so the declared ones can be higher.
     program.surroundings.apply_without_ceiling().map_err(io::Error::other)?;
     let user = ImageUser::find(&program.user)?;
-    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
     if io::stdin().is_terminal() {
         rustix::fs::fchown(io::stdin(), Some(uid), None)?;
     }

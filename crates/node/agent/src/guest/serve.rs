@@ -138,7 +138,8 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
     let send = move |frame: Frame| frame.write(&mut *sender.lock());
     let (progress, copied) = mpsc::channel();
     for (mut output, frame) in streams.outputs {
-        let (send, progress) = (send.clone(), progress.clone());
+        let send = send.clone();
+        let progress = progress.clone();
         thread::Builder::new().spawn(move || {
             let mut buffer = vec![0; PIECE];
             while let Ok(length @ 1..) = output.read(&mut buffer) {
@@ -151,7 +152,8 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
     }
     drop(progress);
     let is_running = Arc::new(Mutex::new(true));
-    let (receiver, may_kill) = (stream.try_clone()?, Arc::clone(&is_running));
+    let receiver = stream.try_clone()?;
+    let may_kill = Arc::clone(&is_running);
     thread::Builder::new().spawn(move || {
         receive(receiver, streams.input);
         if *may_kill.lock() {
@@ -201,7 +203,9 @@ fn start_with_pipes(task: &GuestTask) -> io::Result<(Child, CommandStreams)> {
         fchmod(&writer, Mode::from_raw_mode(0o666))?;
         io::Result::Ok((File::from(OwnedFd::from(reader)), File::from(OwnedFd::from(writer))))
     };
-    let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
+    let (stdin, input) = pipe()?;
+    let (output, stdout) = pipe()?;
+    let (errors, stderr) = pipe()?;
     let child = enter_command(task)?.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
     Ok((child, CommandStreams { input, outputs: vec![(output, Frame::Output), (errors, Frame::Errors)] }))
 }

@@ -141,7 +141,8 @@ impl Reader {
             if is_newest || offset < files[at].size {
                 break;
             }
-            (at, offset) = (at + 1, 0);
+            at += 1;
+            offset = 0;
         }
         let file = &files[at];
         let position = Position::new(&files, at, offset);

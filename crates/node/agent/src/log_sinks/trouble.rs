@@ -49,7 +49,8 @@ impl RecentTrouble {
     pub(super) fn news(&mut self, now: Instant) -> Option<LogSinkTrouble> {
         if self.last.is_some_and(|last| now - last > Self::KEPT) {
             let failure = self.current.failure.take();
-            (self.current, self.last) = (LogSinkTrouble::none(self.current.sink.clone()), None);
+            self.current = LogSinkTrouble::none(self.current.sink.clone());
+            self.last = None;
             self.current.failure = failure;
         }
         let is_new = match &self.reported {
@@ -78,7 +79,8 @@ mod tests {
 
     #[test]
     fn only_news_is_reported_and_growing_numbers_now_and_then() {
-        let (mut trouble, start) = (RecentTrouble::new("central".parse().unwrap()), Instant::now());
+        let mut trouble = RecentTrouble::new("central".parse().unwrap());
+        let start = Instant::now();
         assert_eq!(trouble.news(start), None);
         trouble.set_failure(Some("connection refused".into()));
         assert_eq!(trouble.news(start).unwrap().failure.unwrap().as_str(), "connection refused");

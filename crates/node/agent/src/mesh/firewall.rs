@@ -65,7 +65,8 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
     let config = &input.config;
     let is_closed = input.is_closed;
     let owners = owner_chains(input);
-    let (range, outbound) = (redirected_range(), Mesh::OUTBOUND_PORT);
+    let range = redirected_range();
+    let outbound = Mesh::OUTBOUND_PORT;
     let users = config.local.values().flat_map(|local| &local.users);
     let users = set(users.filter_map(|user| Some(format!("{user} : {}", MeshConfig::address_of_user(*user)?))));
     let divert =

@@ -88,10 +88,11 @@ struct KeeperProgress {
 
 impl MeshKeeper {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let (mut progress, mut changed) =
-            (KeeperProgress::resumed(&self.drivers.host.home, self.trust()), Instant::now());
+        let mut progress = KeeperProgress::resumed(&self.drivers.host.home, self.trust());
+        let mut changed = Instant::now();
         loop {
-            let (input, before) = (self.input.borrow_and_update().clone(), progress.state.clone());
+            let input = self.input.borrow_and_update().clone();
+            let before = progress.state.clone();
             let Some(input) = input else {
                 if self.input.changed().await.is_err() {
                     return;
@@ -155,7 +156,8 @@ impl MeshKeeper {
         let is_applied =
             progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY);
         if let Some(firewall) = input.firewall.clone().filter(|_| !is_applied) {
-            let (own, user) = (input.clone(), user.unwrap_or(0));
+            let own = input.clone();
+            let user = user.unwrap_or(0);
             let applied = spawn_blocking(move || firewall.apply(&own, user)).await;
             applied
                 .unwrap_or_else(|error| Err(error.into()))
@@ -175,7 +177,8 @@ impl MeshKeeper {
         if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
             return false;
         }
-        let (trust, mut has_news) = (self.trust(), false);
+        let trust = self.trust();
+        let mut has_news = false;
         let is_fresh = |(pem, issued_with): &(String, _)| {
             *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > since_1970())
         };
@@ -193,7 +196,8 @@ impl MeshKeeper {
                         progress.refused =
                             Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY));
                     }
-                    (progress.authorities, has_news) = (authorities, true);
+                    progress.authorities = authorities;
+                    has_news = true;
                     progress.credentials.insert(service.clone(), credential);
                 }
                 Err(error) => {

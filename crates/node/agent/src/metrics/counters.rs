@@ -33,7 +33,8 @@ impl Meter {
                 volumes: volumes.take(64).collect(),
             }
         });
-        let (replicas, network) = (replicas.collect(), network_of("self").unwrap_or_default());
+        let replicas = replicas.collect();
+        let network = network_of("self").unwrap_or_default();
         NodeCounters { replicas, network, agent: own_process(), dns_queries: self.dns_queries.get(), fetches }
     }
 }

@@ -48,7 +48,8 @@ impl Facts {
         let mut before = std::mem::take(&mut self.replicas);
         for (id, planned) in &plan.replicas {
             let Some(unit) = plan.unit(id).map(|planned| &planned.unit) else { continue };
-            let (known, revision) = (before.remove(id), planned.revision);
+            let known = before.remove(id);
+            let revision = planned.revision;
             if known.as_ref().is_none_or(|known| known.revision != revision) && !unit.once && !state.runs(id, &revision)
             {
                 self.starting.insert(id.clone(), (revision, Instant::now()));

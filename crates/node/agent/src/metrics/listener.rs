@@ -50,7 +50,9 @@ pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
 }
 
 fn text(meter: &Meter) -> Option<String> {
-    let (counters, node, mut text) = (meter.counters(), meter.node.clone(), String::new());
+    let counters = meter.counters();
+    let node = meter.node.clone();
+    let mut text = String::new();
     let cluster = meter.facts().cluster.clone();
     write(&mut text, cluster.as_ref().map(|name| name.as_str()), move |out| expose_node(out, node.as_str(), &counters))
         .ok()?;

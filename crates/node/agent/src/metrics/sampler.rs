@@ -62,13 +62,17 @@ struct Scraped {
 /// Sends samples for as long as the future is awaited.
 pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     let began = since_1970().millis();
-    let (mut order, mut sample, mut pause) = (SampleOrder::default(), NodeSample::default(), FIRST);
-    let (mut baselines, mut scrapes) = (BTreeMap::new(), JoinSet::new());
+    let mut order = SampleOrder::default();
+    let mut sample = NodeSample::default();
+    let mut pause = FIRST;
+    let mut baselines = BTreeMap::new();
+    let mut scrapes = JoinSet::new();
     servers.connected().await;
     pause += icefield_client::Pace::sample_delay(servers.every());
     loop {
         tokio::time::sleep(pause).await;
-        let (own, peer) = (Arc::clone(&meter), order.peer.take());
+        let own = Arc::clone(&meter);
+        let peer = order.peer.take();
         // What a scrape has measured since the last sample serves this one too, unless the two are too close for a rate.
         let max_age = pause.min(RETRY).saturating_sub(Duration::from_secs(2));
         let measuring = tokio::task::spawn_blocking(move || {
@@ -76,13 +80,15 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
                 let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
                 Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
             });
-            let (path, running) =
-                (peer.as_deref().and_then(round_trips::measure), own.runs.measure(&own.home, max_age));
+            let path = peer.as_deref().and_then(round_trips::measure);
+            let running = own.runs.measure(&own.home, max_age);
             let hardware = super::hardware::read(Path::new("/sys"));
             (path, disk, hardware, running)
         });
         let Ok((path, disk, hardware, running)) = measuring.await else { return };
-        (sample.disk, sample.hardware, sample.path) = (disk, Some(hardware), path.or(sample.path));
+        sample.disk = disk;
+        sample.hardware = Some(hardware);
+        sample.path = path.or(sample.path);
         follow_runs(&mut baselines, &running, began);
         sample.replicas = baselines
             .iter_mut()
@@ -104,7 +110,8 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
         match servers.connected().await.call(SendSample, [&meter.node], &sample).await {
             Ok(next) => {
                 meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
-                (order, sample) = (next, NodeSample { path: sample.path, ..NodeSample::default() });
+                order = next;
+                sample = NodeSample { path: sample.path, ..NodeSample::default() };
                 pause = order.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
             }
             Err(error) => {
@@ -134,7 +141,8 @@ async fn scrape_all(
     let mut samples: BTreeMap<ReplicaId, ServiceSample> = BTreeMap::new();
     let mut take = |baselines: &mut BTreeMap<ReplicaId, Baseline>, Scraped { id, run, scraper, result }| {
         let Some(baseline) = baselines.get_mut(&id).filter(|baseline| baseline.run == run) else { return };
-        (baseline.scraper, baseline.problem) = (Some(scraper), result.as_ref().err().cloned());
+        baseline.scraper = Some(scraper);
+        baseline.problem = result.as_ref().err().cloned();
         let sum = samples.entry(id).or_default();
         // The gauges of a late scrape would count twice.
         sum.values.clear();
@@ -146,7 +154,9 @@ async fn scrape_all(
     for ((id, baseline), now) in baselines.iter_mut().zip(running.values()) {
         let Some(endpoint) = order.scrape.get(&id.service).cloned() else { continue };
         let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.rests <= Instant::now()) else { continue };
-        let (id, run, replica) = (id.clone(), baseline.run, now.order.clone());
+        let id = id.clone();
+        let run = baseline.run;
+        let replica = now.order.clone();
         scrapes.spawn(async move {
             let result = scraper.scrape(&replica, &endpoint).await.map_err(|error| format!("{id}: {error}"));
             Scraped { id, run, scraper, result }
@@ -170,7 +180,8 @@ fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap
             // A run is numbered by the time of its start. An earlier agent has reported the requests of one that it started.
             let age = Duration::from_millis(since_1970().millis().saturating_sub(now.order.run));
             let start = Instant::now().checked_sub(age).filter(|_| now.order.run >= began && age < REST);
-            let (cpu_time, totals) = (start.map(|start| (0, start)), start.map(|start| (Totals::default(), start)));
+            let cpu_time = start.map(|start| (0, start));
+            let totals = start.map(|start| (Totals::default(), start));
             Baseline {
                 run: now.order.run,
                 cpu_time,
@@ -207,7 +218,9 @@ impl Baseline {
 impl Scraper {
     /// Returns the replica's own metrics since the last time.
     async fn scrape(&mut self, replica: &RunOrder, endpoint: &MetricsEndpoint) -> Result<ServiceSample, ScrapeError> {
-        let (start, mut totals, histograms) = (Instant::now(), Totals::default(), endpoint.request_metrics());
+        let start = Instant::now();
+        let mut totals = Totals::default();
+        let histograms = endpoint.request_metrics();
         let scraped = scrape(replica, endpoint, |_| {}, |reading| totals.add(reading, &histograms)).await;
         // A replica that is expensive and gives nothing must not keep the agent busy.
         if (scraped.is_err() || totals.is_empty()) && start.elapsed() > Duration::from_millis(20) {

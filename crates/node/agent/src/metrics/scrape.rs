@@ -63,7 +63,8 @@ pub(super) async fn scrape(
         if !answer.status().is_success() {
             return Err(ScrapeError::Status(answer.status()));
         }
-        let (mut text, mut length) = (TextReader::new(TextReader::SERIES_OF_REPLICA), 0);
+        let mut text = TextReader::new(TextReader::SERIES_OF_REPLICA);
+        let mut length = 0;
         while let Some(frame) = answer.frame().await {
             let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
             length += piece.len();

@@ -64,7 +64,8 @@ impl Run {
 
     /// Records that an earlier agent has started the process. `healthy` is true if that agent has marked the replica as healthy.
     pub(crate) fn adopt(&mut self, process: Process, healthy: bool) {
-        (self.process, self.marked) = (Some(process), healthy);
+        self.process = Some(process);
+        self.marked = healthy;
     }
 
     /// Asks the program to end, through its supervisor.

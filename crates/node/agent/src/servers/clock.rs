@@ -34,7 +34,8 @@ impl ClockNews {
 
     /// Returns true if the servers need a new report. `every` is the time between heartbeats.
     pub(super) fn is_due(&self, every: Duration) -> bool {
-        let (measured, (reported, ppm)) = (self.measured.borrow(), &self.reported);
+        let measured = self.measured.borrow();
+        let (reported, ppm) = &self.reported;
         let has_bound = measured.as_ref().is_some_and(|measured| measured.bound.is_some());
         !ClockReport::are_alike(measured.as_ref(), reported.as_ref())
             || self.rate.runaway_ppm() != *ppm

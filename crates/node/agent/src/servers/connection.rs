@@ -122,13 +122,15 @@ impl Servers {
     pub(crate) async fn move_to_leaders(self) {
         const PAUSE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
         const PATIENCE: Duration = Duration::from_secs(1);
-        let (mut named, mut pause) = (self.leader.subscribe(), PAUSE.0);
+        let mut named = self.leader.subscribe();
+        let mut pause = PAUSE.0;
         loop {
             let leader = named.borrow_and_update().clone();
             let moved = async {
                 let Some(leader) = leader else { return std::future::pending().await };
                 tokio::time::sleep(jitter(pause)).await;
-                let (client, urls) = (self.client(), self.client().servers());
+                let client = self.client();
+                let urls = self.client().servers();
                 let at = urls.iter().position(|url| *url == leader)?;
                 (client.is_reachable(at, PATIENCE).await && client.servers() == urls).then_some(())?;
                 self.current.send_replace(client.beginning_with(at));

@@ -27,7 +27,8 @@ impl GenerationFollower {
     const REPEATS: u32 = 5;
 
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let (mut failures, mut repeated) = (0, 0);
+        let mut failures = 0;
+        let mut repeated = 0;
         // The last generation that a server has sent. The next one comes without the units that this has.
         let mut last: Option<Generation> = None;
         loop {
@@ -51,7 +52,8 @@ impl GenerationFollower {
             };
             match answer {
                 Ok(Some((generation, spans))) if generation.number != own => {
-                    (failures, repeated) = (0, 0);
+                    failures = 0;
+                    repeated = 0;
                     last = match last {
                         Some(last) => generation.completed(&last),
                         None => Some(generation),

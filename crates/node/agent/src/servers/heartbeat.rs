@@ -88,18 +88,24 @@ impl Heartbeats {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut every = self.timings.heartbeat;
-        let (mut pace, mut answered) = (Pace::default(), true);
+        let mut pace = Pace::default();
+        let mut answered = true;
         // The number of the newest report, and whether a server has it already.
-        let (mut number, mut known) = (1, false);
+        let mut number = 1;
+        let mut known = false;
         let mut announced = None;
         let mut disk = DiskWatch::start(self.data.clone());
         let mut clock = ClockNews::new(self.clock.clone());
-        let (mut news, mut stream) = (self.servers.news(), HeartbeatStream::default());
+        let mut news = self.servers.news();
+        let mut stream = HeartbeatStream::default();
         report.mark_unchanged();
         loop {
-            let (sent, boot, patience) = (Instant::now(), Uptime::now(), pace.patience());
+            let sent = Instant::now();
+            let boot = Uptime::now();
+            let patience = pace.patience();
             if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(every) {
-                (number, known) = (number + 1, false);
+                number += 1;
+                known = false;
             }
             let is_followed = self.servers.follows_endpoints() || report.borrow().endpoints.is_empty();
             let quiet = !news.borrow_and_update().has_changed() && is_followed && answered;
@@ -126,7 +132,8 @@ impl Heartbeats {
                     if !std::mem::replace(&mut answered, true) {
                         tracing::info!("a server answers again");
                     }
-                    (known, every) = (!reply.unknown, reply.every.duration().max(Self::APART));
+                    known = !reply.unknown;
+                    every = reply.every.duration().max(Self::APART);
                     pace.answered(&reply);
                     if let Some(time) = reply.time {
                         clock.note_answer(sent, time);

@@ -54,14 +54,15 @@ impl NodeWatcher {
         let url = target.api.to_string();
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
         // A node that has never answered may be behind a firewall, so it is not reported.
-        let (mut patience, mut reports) = (Self::PATIENCE.1, 0);
+        let mut patience = Self::PATIENCE.1;
+        let mut reports = 0;
         let mut asked = Instant::now();
         loop {
             let began = Instant::now();
             match reach(address, patience).await {
                 Reach::Answers => {
-                    (patience, reports) =
-                        ((began.elapsed() * 4).clamp(Self::PATIENCE.0, Self::PATIENCE.1), Self::REPORTS.0);
+                    patience = (began.elapsed() * 4).clamp(Self::PATIENCE.0, Self::PATIENCE.1);
+                    reports = Self::REPORTS.0;
                     sleep_until(began + Self::EVERY).await;
                 }
                 Reach::Silent if reports > 0 => {

@@ -112,7 +112,8 @@ impl RotatingLog {
     }
 
     fn rotate(&mut self) {
-        (self.file, self.times) = (None, None);
+        self.file = None;
+        self.times = None;
         self.line_start = true;
         let last = self.limits.files.max(1) - 1;
         let mut moved = last > 0;

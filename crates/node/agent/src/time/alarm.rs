@@ -58,7 +58,8 @@ mod tests {
 
     #[tokio::test]
     async fn moments_come_in_whatever_order_they_are_asked_for() {
-        let (mut alarm, start) = (Alarm::new().unwrap(), Instant::now());
+        let mut alarm = Alarm::new().unwrap();
+        let start = Instant::now();
         alarm.at(start).await;
         alarm.at(start + 30 * MS).await;
         assert!(start.elapsed() >= 30 * MS);

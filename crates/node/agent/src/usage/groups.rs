@@ -67,7 +67,8 @@ mod tests {
         assert_eq!(read(&[unified]), expected);
         let memory =
             [("memory.usage_in_bytes", "5000\n"), ("memory.stat", "inactive_file 5\ntotal_inactive_file 1000\n")];
-        let (memory, cpu) = (group("memory", &memory), group("cpu", &[("cpuacct.usage", "1500000\n")]));
+        let memory = group("memory", &memory);
+        let cpu = group("cpu", &[("cpuacct.usage", "1500000\n")]);
         assert_eq!(read(&[memory.clone(), cpu]), expected);
         assert_eq!(read(&[memory]).cpu_time, None);
         assert_eq!(read(&[]), Resources::default());

@@ -131,7 +131,8 @@ impl KnownRun {
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
             used.memory = used.memory.or(by_process.memory);
         }
-        let (cpu_time, memory) = (used.cpu_time.unwrap_or(0), used.memory.unwrap_or(0));
+        let cpu_time = used.cpu_time.unwrap_or(0);
+        let memory = used.memory.unwrap_or(0);
         Some(Measured {
             at: Instant::now(),
             order: Arc::clone(&self.order),

@@ -83,7 +83,8 @@ pub(super) async fn fetch(
                 (begin.elapsed() > ENDING).then(|| "their replica has not ended".to_owned())
             }
             Err(FailedAttempt::Broken(error)) => {
-                (heard, breaks) = (Instant::now(), breaks + 1);
+                heard = Instant::now();
+                breaks += 1;
                 tracing::warn!(from = %fetch.from, error, "the copy of volumes broke off");
                 (breaks >= BREAKS).then_some(error)
             }

@@ -243,7 +243,8 @@ mod tests {
     async fn an_image_that_is_mapped_but_not_mounted_is_unmapped() {
         let folder = tempfile::tempdir().unwrap();
         let mounter = programs(folder.path(), &["mount", "umount", "rbd"]);
-        let (mapped, mut other) = (rbd(&folder.path().join("a")), rbd(&folder.path().join("b")));
+        let mapped = rbd(&folder.path().join("a"));
+        let mut other = rbd(&folder.path().join("b"));
         other.source = VolumeSource::Rbd { pool: "data".into(), image: "other".into(), filesystem: "xfs".into() };
         // The agent ends before it can mount the image.
         let (program, arguments) = mounter.commands(&mapped).unwrap().remove(0);

@@ -70,7 +70,8 @@ async fn an_end_without_an_agent_is_told_later() {
 
 async fn what_changed_meanwhile_is_made_true() {
     let mut fixture = Fixture::running().await;
-    let (old, new) = (exec(&["sleep", "1000"]), exec(&["sleep", "2000"]));
+    let old = exec(&["sleep", "1000"]);
+    let new = exec(&["sleep", "2000"]);
     fixture.want(1, &[("web/0", &old), ("web/1", &old), ("web/2", &old)]);
     let pids = [fixture.healthy("web/0").await, fixture.healthy("web/1").await, fixture.healthy("web/2").await];
     fixture.lose_agent();

@@ -22,7 +22,9 @@ tests![
 /// Returns a unit whose start script calls another script through `launcher`. That one takes half a second to end, and notes in the
 /// returned file each signal that it gets.
 fn wrapped(fixture: &Fixture, launcher: &str) -> (Unit, PathBuf) {
-    let (inner, outer, notes) = (fixture.path("inner.sh"), fixture.path("outer.sh"), fixture.path("notes"));
+    let inner = fixture.path("inner.sh");
+    let outer = fixture.path("outer.sh");
+    let notes = fixture.path("notes");
     let at = notes.display();
     let text = format!(
         "trap 'echo asked >> {at}; sleep 0.5; echo ended well >> {at}; exit' TERM\n\

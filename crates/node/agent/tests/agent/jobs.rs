@@ -45,7 +45,8 @@ async fn it_ends_and_is_told_of() {
 
 async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
     let mut fixture = promised().await;
-    let (starts, go) = (fixture.path("starts"), fixture.path("go"));
+    let starts = fixture.path("starts");
+    let go = fixture.path("go");
     let unit = once(&format!("echo x >> {}; while [ ! -e {} ]; do sleep 0.02; done", starts.display(), go.display()));
     fixture.want(1, &[("move/0", &unit)]);
     until("it runs", || lines(&starts) == 1).await;

@@ -119,7 +119,8 @@ async fn a_stubborn_replica_is_killed() {
 
 async fn a_replica_takes_its_descendants_along() {
     let fixture = Fixture::running().await;
-    let (near, far) = (fixture.path("near"), fixture.path("far"));
+    let near = fixture.path("near");
+    let far = fixture.path("far");
     // One child is in the program's own group. The other has left its group, its session and its parent.
     let script = format!(
         "sleep 1000 & echo $$! > {}; (setsid sh -c 'echo $$$$ > {}; exec sleep 1000' &); sleep 1000",
@@ -128,7 +129,8 @@ async fn a_replica_takes_its_descendants_along() {
     );
     fixture.want(1, &[("web/0", &sh(&script))]);
     let pid = fixture.healthy("web/0").await;
-    let (near, far) = (number_in(&near).await, number_in(&far).await);
+    let near = number_in(&near).await;
+    let far = number_in(&far).await;
     assert!(runs(near) && runs(far));
     signal(pid, "KILL");
     fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;

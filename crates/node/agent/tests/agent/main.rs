@@ -35,7 +35,8 @@ fn main() -> ExitCode {
             ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX))
         }
         "template-worker" => {
-            let (input, mut output) = (std::io::stdin().lock(), std::io::stdout().lock());
+            let input = std::io::stdin().lock();
+            let mut output = std::io::stdout().lock();
             let status = icefield_template::worker_main(input, &mut output);
             ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX))
         }

@@ -54,7 +54,8 @@ async fn a_new_revision_replaces_the_old() {
             alone.display()
         ))
     };
-    let (old, new) = (unit(1), unit(2));
+    let old = unit(1);
+    let new = unit(2);
     fixture.want(1, &[("web/0", &old)]);
     let before = fixture.healthy("web/0").await;
     fixture.want(2, &[("web/0", &new)]);
@@ -74,7 +75,8 @@ async fn other_ports_replace_too() {
     let fixture = Fixture::running().await;
     let mut unit = sh("echo $PORT_HTTP; sleep 1000");
     unit.ports = BTreeMap::from([(name("http"), Port::Dynamic)]);
-    let (old, new) = (free_port(), free_port());
+    let old = free_port();
+    let new = free_port();
     fixture.want_with_ports(1, &[("web/0", &unit, &[("http", old)])]);
     let before = fixture.healthy("web/0").await;
     fixture.want_with_ports(2, &[("web/0", &unit, &[("http", new)])]);

@@ -77,7 +77,8 @@ async fn a_killed_agent_takes_its_singletons_along_in_time() {
     promise(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
     let mut agent = fixture.start_process();
-    let (one, web) = (fixture.healthy("one/0").await, fixture.healthy("web/0").await);
+    let one = fixture.healthy("one/0").await;
+    let web = fixture.healthy("web/0").await;
     agent.kill().unwrap();
     agent.wait().unwrap();
     gone_in_time(one, Instant::now()).await;
@@ -89,7 +90,8 @@ async fn an_agent_that_stands_still_takes_its_singletons_along_in_time() {
     promise(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
     let mut agent = fixture.start_process();
-    let (one, web) = (fixture.healthy("one/0").await, fixture.healthy("web/0").await);
+    let one = fixture.healthy("one/0").await;
+    let web = fixture.healthy("web/0").await;
     signal(agent.id(), "STOP");
     gone_in_time(one, Instant::now()).await;
     assert!(runs(web), "ordinary replicas go on");
@@ -103,7 +105,8 @@ async fn an_agent_that_is_cut_off_takes_its_singletons_along_in_time() {
     let fixture = Fixture::running().await;
     promise(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
-    let (one, web) = (fixture.healthy("one/0").await, fixture.healthy("web/0").await);
+    let one = fixture.healthy("one/0").await;
+    let web = fixture.healthy("web/0").await;
     fixture.cluster.stop();
     gone_in_time(one, Instant::now()).await;
     assert!(runs(web), "ordinary replicas go on");

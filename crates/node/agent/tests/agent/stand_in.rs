@@ -40,9 +40,12 @@ impl StandIn {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (generation, heartbeat, endpoints) = (watch::Sender::new(None), watch::Sender::new(None), Arc::default());
+        let generation = watch::Sender::new(None);
+        let heartbeat = watch::Sender::new(None);
+        let endpoints = Arc::default();
         let fence = watch::Sender::new(None);
-        let (every, asked_for_stream) = (watch::Sender::new(Millis::new(100)), watch::Sender::new(false));
+        let every = watch::Sender::new(Millis::new(100));
+        let asked_for_stream = watch::Sender::new(false);
         let state = (generation.clone(), heartbeat.clone(), Arc::clone(&endpoints), fence.clone(), every.clone());
         let asked = asked_for_stream.clone();
         let refuse_stream = async move || {
@@ -143,7 +146,8 @@ fn reply(
     let news =
         all.filter(|(service, endpoints)| known.get(service).is_some_and(|has| *has != Some(endpoints.revision)));
     let generation = generation.borrow().as_ref().map_or(GenerationNumber::NONE, |generation| generation.number);
-    let (every, lease) = (*every.borrow(), *every.borrow() * 10);
+    let every = *every.borrow();
+    let lease = every * 10;
     HeartbeatReply {
         watch: None,
         time: None,

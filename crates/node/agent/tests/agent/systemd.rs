@@ -31,7 +31,8 @@ impl Systemd {
     pub(crate) fn start() -> Self {
         let program = manager();
         let folder = tempfile::tempdir().unwrap();
-        let (run, own) = (folder.path().join("run"), folder.path().join("own"));
+        let run = folder.path().join("run");
+        let own = folder.path().join("own");
         fs::create_dir_all(run.join("systemd/user")).unwrap();
         fs::set_permissions(&run, fs::Permissions::from_mode(0o700)).unwrap();
         fs::create_dir(&own).unwrap();

@@ -25,15 +25,18 @@ fn starts(file: &Path) -> usize {
 }
 
 fn with(fixture: &Fixture, stable_after: u64, wait_for_newer: u64) -> AgentConfig {
-    let (stable_after, wait_for_newer) = (Duration::from_millis(stable_after), Duration::from_millis(wait_for_newer));
+    let stable_after = Duration::from_millis(stable_after);
+    let wait_for_newer = Duration::from_millis(wait_for_newer);
     AgentConfig { timings: Timings { stable_after, wait_for_newer, ..Timings::default() }, ..fixture.config() }
 }
 
 async fn a_newer_generation_comes_before_the_one_that_an_agent_ended_over() {
     let mut fixture = Fixture::running().await;
-    let (count, other) = (fixture.path("count"), fixture.path("other"));
+    let count = fixture.path("count");
+    let other = fixture.path("other");
     fixture.want(1, &[("web/0", &counted(&count)), ("api/0", &counted(&other))]);
-    let (web, api) = (fixture.healthy("web/0").await, fixture.healthy("api/0").await);
+    let web = fixture.healthy("web/0").await;
+    let api = fixture.healthy("api/0").await;
     fixture.lose_agent();
     signal(web, "KILL");
     fixture.want(2, &[("api/0", &counted(&other))]);

@@ -28,7 +28,8 @@ fn bifurcation_gains_more_than_its_control_in_as_many_rounds() {
     let (problem, start) = preferring(400, 4, 600);
     let before = verdict(&problem, &start).2.amount;
     let gain = |solver, steps| before - solve(solver, &problem, &start, 1, steps).cost.amount;
-    let (own, control) = (gain(&Bifurcation, 45_000), gain(&Bifurcation::CONTROL, 45_000));
+    let own = gain(&Bifurcation, 45_000);
+    let control = gain(&Bifurcation::CONTROL, 45_000);
     assert!(own > control * 3 / 2, "{own} against {control}");
 }
 

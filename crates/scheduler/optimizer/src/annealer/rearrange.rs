@@ -168,7 +168,8 @@ impl Annealer<'_, '_> {
                 let Some(cost) = self.state.placing(other, to) else { continue };
                 let cost = cost as f64 + temperature * self.noise.next(&mut self.random);
                 if cost < least {
-                    (best, least) = (Some(to), cost);
+                    best = Some(to);
+                    least = cost;
                 }
             }
             match best {

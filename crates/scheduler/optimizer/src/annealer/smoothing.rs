@@ -88,7 +88,9 @@ impl Smoothing {
             Some(replica) => (model.need(model.kind(replica)), model.hold(replica, node)),
             None => (&model.nothing[..], &model.nothing[..]),
         };
-        let ((needs, holds), (needed, held), (over, free)) = (amounts(joins), amounts(leaves), state.margins(node));
+        let (needs, holds) = amounts(joins);
+        let (needed, held) = amounts(leaves);
+        let (over, free) = state.margins(node);
         let change = |(r, (width, factor)): (usize, &(f32, f32))| {
             let height = |distance: i64| (width - (distance as f32).abs()).max(0.0).powi(2);
             let at_comfort = height(over[r] + needs[r] - needed[r]) - height(over[r]);
@@ -108,8 +110,9 @@ mod tests {
 
     /// Returns 20 nodes with 100 replicas each. Every node has too much of some of six resources, and they differ in which.
     fn crowded() -> Problem {
-        let (mut random, mut problem) = (Random::new(1), Problem::default());
-        problem.resources = vec![Resource { transient: false, load_weight: 10, fills: false }; 6];
+        let mut random = Random::new(1);
+        let resources = vec![Resource { transient: false, load_weight: 10, fills: false }; 6];
+        let mut problem = Problem { resources, ..Problem::default() };
         problem.services.push(Service::default());
         let mut total = [0; 6];
         for kind in 0..2_000 {

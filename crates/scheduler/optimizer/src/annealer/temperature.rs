@@ -156,7 +156,8 @@ mod tests {
         let temperatures = turns.map(|(spent, steps)| {
             if temperature.update(spent, steps) {
                 begun += 1;
-                (temperature.common, temperature.top) = (1e6, 1e6);
+                temperature.common = 1e6;
+                temperature.top = 1e6;
                 temperature.update(spent, steps);
             }
             temperature.now()
@@ -188,7 +189,8 @@ mod tests {
 
     #[test]
     fn noise_accepts_as_often_as_it_should() {
-        let (noise, mut random) = (Noise::new(), Random::new(1));
+        let noise = Noise::new();
+        let mut random = Random::new(1);
         let accepted = (0..100_000).filter(|_| 2.0 <= noise.next(&mut random)).count();
         assert!((13_000..14_100).contains(&accepted), "{accepted}");
     }

@@ -69,7 +69,8 @@ mod tests {
         let mut counts = [0u32; 4];
         let mut histogram = Histogram::new(4);
         for _ in 0..5000 {
-            let (from, to) = (random.below(5), random.below(5));
+            let from = random.below(5);
+            let to = random.below(5);
             let left = counts.get(from).copied().filter(|count| *count > 0);
             let joined = counts.get(to).copied().filter(|_| from != to);
             let after = histogram.skew_after(left, joined);

@@ -93,13 +93,15 @@ mod tests {
         let mut moved = MoveCounts::new(sizes.iter().copied());
         let mut random = Random::new(5);
         for _ in 0..20_000 {
-            let (first, second) = (random.below(4), random.below(4));
+            let first = random.below(4);
+            let second = random.below(4);
             let mut step = |service: usize| match random.below(3) {
                 0 if moved.by_service[service] < sizes[service] => 1,
                 1 if moved.by_service[service] > 0 => -1,
                 _ => 0,
             };
-            let (one, two) = (step(first), if first == second { 0 } else { step(second) });
+            let one = step(first);
+            let two = if first == second { 0 } else { step(second) };
             let before = moved.greatest();
             let predicted = if first == second {
                 moved.change(first, one)

@@ -41,7 +41,8 @@ fn check_lenient(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, 
 /// Checks that a predicted change in cost is right and that the change breaks nothing. If nothing was predicted, the
 /// change must break something.
 fn check_prediction(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, may_refuse: bool) {
-    let ((excess, broken), (more_excess, more_broken)) = (faults(before), faults(after));
+    let (excess, broken) = faults(before);
+    let (more_excess, more_broken) = faults(after);
     match predicted {
         Some(change) => {
             assert_eq!(after.cost().amount - before.cost().amount, change);

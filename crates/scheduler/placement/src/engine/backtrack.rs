@@ -123,11 +123,13 @@ mod tests {
         let on = |disk: &str, cores: u64, gib: u64| {
             let mut demand = demand(1);
             demand.rules.require.insert("disk".into(), Condition::one_of([disk]));
-            (demand.cpu, demand.memory) = (Cpu::from_millis(cores * 1000), Bytes::new(gib << 30));
+            demand.cpu = Cpu::from_millis(cores * 1000);
+            demand.memory = Bytes::new(gib << 30);
             demand
         };
         // n1 has no room for a second replica of `stays`, and n2 has room for `comes` only if it is alone there.
-        let (stays, comes) = (on("ssd", 1, 6), on("hdd", 4, 1));
+        let stays = on("ssd", 1, 6);
+        let comes = on("hdd", 4, 1);
         fleet.add_service("stays", [stays]).put("stays/0", "n1", "one", &[]);
         fleet.add_service("goes", [with(|_| ())]).put("goes/0", "n2", "one", &[]);
         fleet.add_service("comes", [comes]);
@@ -137,7 +139,9 @@ mod tests {
             service: state.world.find_service(&name(service)).unwrap(),
             index: ReplicaIndex::new(0),
         };
-        let (stays, goes, comes) = (key("stays"), key("goes"), key("comes"));
+        let stays = key("stays");
+        let goes = key("goes");
+        let comes = key("comes");
         assert!(place_all(&mut state, &[comes], &[stays, goes]));
         let node = |key| state.spot(key).map(|spot| state.world.name(spot.node).as_str());
         assert_eq!([node(stays), node(goes), node(comes)], [Some("n1"), Some("n1"), Some("n2")]);

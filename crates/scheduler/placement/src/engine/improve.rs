@@ -145,7 +145,8 @@ pub(super) fn improve(
     }
     for (after, at, found) in candidates {
         if carry_out(state, &lowered, &found, departures, &Departure::Improves) {
-            (gain.after, gain.winner) = (after, Some(solvers[at].name()));
+            gain.after = after;
+            gain.winner = Some(solvers[at].name());
             break;
         }
         gain.results[at] = refused(&solvers[at]);

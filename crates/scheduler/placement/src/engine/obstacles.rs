@@ -38,7 +38,8 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
             tally.examples.push(world.name(node).clone());
         }
         if nearness < tally.nearness {
-            (tally.nearness, tally.nearest) = (nearness, node);
+            tally.nearness = nearness;
+            tally.nearest = node;
         }
     }
     let excluding = tallies.into_iter().zip(&rules.all).filter_map(|(tally, rule)| {

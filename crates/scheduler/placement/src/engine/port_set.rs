@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_number_can_be_used_once_for_each_protocol() {
-        let (tcp, udp) = (Port::Tcp(100).claim(100), Port::Udp(100).claim(100));
+        let tcp = Port::Tcp(100).claim(100);
+        let udp = Port::Udp(100).claim(100);
         let mut ports = PortSet::new(PortRange::new(100, 102).unwrap(), &BTreeSet::new());
         ports.take(tcp, OWNER);
         assert_eq!(

@@ -151,7 +151,8 @@ mod tests {
         let mut fleet = three();
         let sized = |priority, count: u32, cpu| {
             with(|demand| {
-                (demand.priority, demand.indexes) = (priority, ReplicaIndex::first(count).collect());
+                demand.priority = priority;
+                demand.indexes = ReplicaIndex::first(count).collect();
                 demand.cpu = Cpu::from_millis(cpu);
             })
         };

@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn amounts_are_short() {
-        let (memory, cpu) = (ResourceId::MEMORY, ResourceId::CPU);
+        let memory = ResourceId::MEMORY;
+        let cpu = ResourceId::CPU;
         assert_eq!(plain().at_most(memory, 1536 << 20), "1.5GiB");
         assert_eq!(plain().at_most(memory, 1_600_000_000), "1.4GiB");
         assert_eq!(plain().at_least(memory, 1_600_000_000), "1.5GiB");

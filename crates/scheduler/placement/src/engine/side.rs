@@ -62,7 +62,8 @@ mod tests {
             web.rules.spread = vec![even.clone()];
         });
         let beside = with(|web| {
-            (web.indexes, web.beside) = ((4..8).map(ReplicaIndex::new).collect(), true);
+            web.indexes = (4..8).map(ReplicaIndex::new).collect();
+            web.beside = true;
             web.rules.spread = vec![even];
         });
         fleet.add_service("web", [own.clone(), beside]);
@@ -70,7 +71,8 @@ mod tests {
         assert_eq!(counts(&fleet, 0..4), [2, 2, 0]);
         let one = |indexes: std::ops::Range<u32>, beside| {
             with(|web| {
-                (web.indexes, web.beside) = (indexes.map(ReplicaIndex::new).collect(), beside);
+                web.indexes = indexes.map(ReplicaIndex::new).collect();
+                web.beside = beside;
                 web.rules.spread = vec![spread("node", Some(1))];
             })
         };

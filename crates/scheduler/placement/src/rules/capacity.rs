@@ -100,10 +100,19 @@ mod tests {
         let mut fleet = three();
         fleet.add_service("a", [with(|a| a.cpu = Cpu::from_millis(5000))]);
         fleet.add_service("b", [with(|b| b.memory = Bytes::new(9_000_000_000))]);
-        fleet.add_service("c", [with(|c| (c.cpu, c.memory) = (Cpu::from_millis(5000), Bytes::new(9_000_000_000)))]);
+        fleet.add_service(
+            "c",
+            [with(|c| {
+                c.cpu = Cpu::from_millis(5000);
+                c.memory = Bytes::new(9_000_000_000);
+            })],
+        );
         fleet.add_service(
             "d",
-            [with(|d| (d.indexes, d.cpu) = (ReplicaIndex::first(4).collect(), Cpu::from_millis(3900)))],
+            [with(|d| {
+                d.indexes = ReplicaIndex::first(4).collect();
+                d.cpu = Cpu::from_millis(3900);
+            })],
         );
         assert_snapshot!(solved(&fleet), @"
         d/0 → n1: new replica

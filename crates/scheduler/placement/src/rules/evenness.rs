@@ -131,7 +131,8 @@ mod tests {
         fleet.add_service("web", [web.clone()]);
         assert_eq!(counts(&fleet), [1, 0, 1]);
         web.rules.prefer = vec![prefer("node", "n1", 100)];
-        (web.rules.spread[0].label, web.rules.spread[1].max) = ("pool".into(), None);
+        web.rules.spread[0].label = "pool".into();
+        web.rules.spread[1].max = None;
         fleet.add_service("web", [web]);
         assert_eq!(counts(&fleet), [2, 0, 0]);
     }

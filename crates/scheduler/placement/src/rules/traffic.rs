@@ -68,8 +68,10 @@ impl Soft for Traffic {
     }
 
     fn fact(&self, state: &State, node: NodeId) -> String {
-        let (name, other) = (state.world.name(node), state.world.service(self.other));
-        let (there, all) = (state.tally(self.other).on(node), other.replicas.len());
+        let name = state.world.name(node);
+        let other = state.world.service(self.other);
+        let there = state.tally(self.other).on(node);
+        let all = other.replicas.len();
         format!(
             "{name} has {there} of {all} replicas of {}; the services exchange {} per second",
             other.name,

@@ -39,11 +39,13 @@ fn the_largest_numbers_do_not_overflow() {
     let mut fleet = Fleet::default();
     for node in ["n1", "n2"] {
         let mut host = host(node, &[("zone", "a")]);
-        (host.cpu, host.memory) = (Cpu::from_millis(u64::MAX), Bytes::new(u64::MAX));
+        host.cpu = Cpu::from_millis(u64::MAX);
+        host.memory = Bytes::new(u64::MAX);
         fleet.add_host(host);
     }
     let mut huge = demand(5);
-    (huge.cpu, huge.memory) = (Cpu::from_millis(u64::MAX), Bytes::new(u64::MAX - 1));
+    huge.cpu = Cpu::from_millis(u64::MAX);
+    huge.memory = Bytes::new(u64::MAX - 1);
     huge.indexes.push(ReplicaIndex::new(u32::MAX));
     huge.rules.prefer = vec![Prefer { label: "zone".into(), value: "a".into(), weight: i32::MIN }; 100_000];
     huge.rules.spread = vec![Spread { max: Some(u32::MAX), ..Spread::over("zone") }; 50];
@@ -77,9 +79,11 @@ fn contradictions_have_reasons() {
 fn indexes_that_are_repeated_or_disordered_count_once() {
     let mut fleet = Fleet::default();
     fleet.add_host(host("n1", &[]));
-    let (mut first, mut second) = (demand(0), demand(0));
+    let mut first = demand(0);
+    let mut second = demand(0);
     first.indexes = [4, 1, 4].map(ReplicaIndex::new).into();
-    (second.indexes, second.revision) = ([1, 2].map(ReplicaIndex::new).into(), Revision::of("two"));
+    second.indexes = [1, 2].map(ReplicaIndex::new).into();
+    second.revision = Revision::of("two");
     fleet.add_service("web", [first.clone(), second]);
     let placement = fleet.after(&fleet.solve()).placement;
     let web: Vec<_> = placement.service("web").map(|(index, at)| (index, at.revision == first.revision)).collect();

@@ -87,7 +87,13 @@ fn services_that_are_kept_with_each_other_in_a_ring() {
     // Once there is a replica of each service in the same zone, the others can join them.
     fleet.put("a/0", "n1", "one", &[]).put("b/0", "n2", "one", &[]).put("c/0", "n2", "one", &[]);
     assert_eq!(outcome(&fleet), (9, vec![]));
-    fleet.add_service("d", [with(|demand| (demand.rules.keep_with, demand.rules.keep_from) = (near("a"), near("a")))]);
+    fleet.add_service(
+        "d",
+        [with(|demand| {
+            demand.rules.keep_with = near("a");
+            demand.rules.keep_from = near("a");
+        })],
+    );
     let (placed, fixes) = outcome(&fleet);
     assert_eq!((placed, fixes.is_empty()), (9, false));
 }
@@ -96,7 +102,10 @@ fn services_that_are_kept_with_each_other_in_a_ring() {
 fn a_service_that_is_kept_from_itself_and_with_itself() {
     let mut fleet = three();
     let own = vec![Affinity { service: name("web"), label: "zone".into() }];
-    let web = with(|web| (web.rules.keep_with, web.rules.keep_from) = (own.clone(), own.clone()));
+    let web = with(|web| {
+        web.rules.keep_with = own.clone();
+        web.rules.keep_from = own.clone();
+    });
     fleet.add_service("web", [web]);
     let (placed, fixes) = outcome(&fleet);
     assert_eq!(placed, 1);
@@ -106,7 +115,12 @@ fn a_service_that_is_kept_from_itself_and_with_itself() {
 #[test]
 fn the_lowest_and_the_highest_priority() {
     let mut fleet = three();
-    let full = |priority| with(|demand| (demand.priority, demand.cpu) = (priority, Cpu::from_millis(4000)));
+    let full = |priority| {
+        with(|demand| {
+            demand.priority = priority;
+            demand.cpu = Cpu::from_millis(4000);
+        })
+    };
     fleet.add_service("low", [full(i32::MIN)]);
     fleet = fleet.after(&fleet.solve());
     fleet.add_service("high", [full(i32::MAX)]);
@@ -152,7 +166,8 @@ fn extreme_weights() {
     for weight in [Weight { factor: u64::MAX, shift: 0 }, Weight { factor: u64::MAX, shift: 200 }, Weight::default()] {
         fleet.objective.soft_reserve = ["cpu", "memory", "none"].map(|name| (name.to_owned(), weight)).into();
         let pair = |resource: &str, with: &str| {
-            let (resource, with) = (resource.to_owned(), with.to_owned());
+            let resource = resource.to_owned();
+            let with = with.to_owned();
             Balance { resource, with, target: u64::MAX, ratio: u64::MAX, weight }
         };
         fleet.objective.balance =
@@ -164,7 +179,10 @@ fn extreme_weights() {
         fleet.add_host(node("n4")).add_host(node("n5"));
         fleet.add_service(
             "web",
-            [with(|web| (web.cpu, web.memory) = (Cpu::from_millis(u64::MAX), Bytes::new(u64::MAX)))],
+            [with(|web| {
+                web.cpu = Cpu::from_millis(u64::MAX);
+                web.memory = Bytes::new(u64::MAX);
+            })],
         );
         fleet.add_service("small", [demand(20)]);
         assert_eq!(fleet.solve().unplaced.len(), 1, "{weight:?}");
@@ -195,12 +213,15 @@ fn a_million_replicas_with_every_rule_on_three_nodes() {
     let limit = |label: &str| Spread { max_skew: Some(2), min_domains: Some(2), ..Spread::over(label) };
     let own = |label: &str| vec![Affinity { service: name("web"), label: label.into() }];
     let mut web = demand(1_000_000);
-    (web.priority, web.namespace) = (1, Some(name("team")));
+    web.priority = 1;
+    web.namespace = Some(name("team"));
     web.rules.spread = vec![limit("zone"), limit("node")];
     fleet.add_service("web", [web.clone()]);
     assert_eq!(fleet.solve().unplaced.len(), 999_990);
     // Nearly nothing fits if the service must be in two zones and also all in one.
-    (web.namespace, web.rules.keep_with, web.rules.keep_from) = (None, own("zone"), own("node"));
+    web.namespace = None;
+    web.rules.keep_with = own("zone");
+    web.rules.keep_from = own("node");
     fleet.add_service("web", [web]);
     assert!(fleet.solve().unplaced.len() >= 999_998);
 }

@@ -75,7 +75,8 @@ pub(crate) fn keeps(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
 
 /// Returns the fleet with `replica` on `node`, if that causes no new breach.
 fn fits(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> Option<Fleet> {
-    let (host, demand) = (fleet.hosts.get(node)?, demand_of(fleet, replica)?);
+    let host = fleet.hosts.get(node)?;
+    let demand = demand_of(fleet, replica)?;
     let ports = free_ports(fleet, demand, host)?;
     let at = Assignment { node: node.clone(), revision: demand.revision, ports };
     if !node::breaches(demand, replica, &at, host).is_empty() {

@@ -173,7 +173,8 @@ fn is_gain(
     for part in score {
         *given.entry(part.rule.clone()).or_default() += part.points;
     }
-    let (before, after) = (costs(without, replica), costs(&with, replica));
+    let before = costs(without, replica);
+    let after = costs(&with, replica);
     prop_assert_eq!(given.keys().collect::<Vec<_>>(), before.keys().collect::<Vec<_>>());
     for (rule, points) in given {
         let gain = before[&rule] - after[&rule];

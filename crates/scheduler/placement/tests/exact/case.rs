@@ -29,7 +29,8 @@ pub(crate) fn cases() -> impl Strategy<Value = Case> {
         let zones = nodes.iter().map(|(zone, ..)| *zone).collect();
         for (at, (zone, cpu, memory)) in nodes.into_iter().enumerate() {
             let mut host = host(&format!("n{at}"), &[("zone", zone)]);
-            (host.cpu, host.memory) = (Cpu::from_millis(cpu), Bytes::new(memory << 30));
+            host.cpu = Cpu::from_millis(cpu);
+            host.memory = Bytes::new(memory << 30);
             fleet.add_host(host);
         }
         for (at, demand) in demands.iter().enumerate() {
@@ -51,8 +52,11 @@ fn service() -> impl Strategy<Value = Demand> {
     let rules = (spread, layout, prop::option::of(1..=100), prop::bool::weighted(0.2), prop::bool::weighted(0.2));
     (1_u32..=4, size, rules).prop_map(|(replicas, (cpu, memory), (spread, layout, weight, in_a, single))| {
         let mut demand = demand(replicas);
-        (demand.cpu, demand.memory) = (Cpu::from_millis(cpu), Bytes::new(memory << 20));
-        (demand.rules.spread, demand.rules.layout, demand.one_per_node) = (spread, layout, single);
+        demand.cpu = Cpu::from_millis(cpu);
+        demand.memory = Bytes::new(memory << 20);
+        demand.rules.spread = spread;
+        demand.rules.layout = layout;
+        demand.one_per_node = single;
         demand.rules.prefer =
             weight.map(|weight| Prefer { label: "zone".into(), value: "b".into(), weight }).into_iter().collect();
         if in_a {
@@ -107,9 +111,12 @@ impl Case {
             let part = |at: usize| (amounts[at] as f64 * (1e6 / capacity[at] as f64)) as i64;
             part(0).max(part(1))
         };
-        let (mut used, mut fill, mut cost) = ([0; 2], 0, 0);
+        let mut used = [0; 2];
+        let mut fill = 0;
+        let mut cost = 0;
         for (service, count) in counts.iter().enumerate() {
-            let (need, rules) = (self.need(service), &self.demands[service].rules);
+            let need = self.need(service);
+            let rules = &self.demands[service].rules;
             let count = i64::from(*count);
             used = [used[0] + need[0] * count, used[1] + need[1] * count];
             fill += count

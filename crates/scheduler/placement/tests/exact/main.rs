@@ -25,7 +25,9 @@ fn found(case: &Case) -> (usize, i64) {
 #[test]
 fn all_is_placed_that_can_be_and_costs_little_more_than_it_must() {
     let mut runner = TestRunner::deterministic();
-    let (mut ours, mut best, mut whole) = (0_i128, 0_i128, 0);
+    let mut ours = 0_i128;
+    let mut best = 0_i128;
+    let mut whole = 0;
     for _ in 0..400 {
         let case = case::cases().new_tree(&mut runner).unwrap().current();
         let (left, least) = optimum(&case);
@@ -37,7 +39,9 @@ fn all_is_placed_that_can_be_and_costs_little_more_than_it_must() {
         }
         assert_eq!(unplaced, 0, "{case:?}");
         assert!(cost >= least - 1000, "the exact answer is no answer: {cost} < {least} for {case:?}");
-        (ours, best, whole) = (ours + i128::from(cost), best + i128::from(least), whole + 1);
+        ours += i128::from(cost);
+        best += i128::from(least);
+        whole += 1;
     }
     assert!(whole > 100 && best > 0, "{whole} of the cases can be placed whole");
     assert!(ours * 100 <= best * 102, "{ours} is more than 2 % above {best} in {whole} cases");

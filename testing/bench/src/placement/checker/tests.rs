@@ -150,7 +150,8 @@ fn what_is_placed_and_what_is_wanted() {
 
 #[test]
 fn revision() {
-    let (wanted, old) = (Revision::of("new"), Revision::of("a"));
+    let wanted = Revision::of("new");
+    let old = Revision::of("a");
     let violations = after(|scenario| {
         scenario.a().revision = wanted;
         scenario.put("a/0", "n1");

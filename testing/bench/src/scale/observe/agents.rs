@@ -37,10 +37,12 @@ pub(super) async fn measure(common: &Common, length: Duration) -> Result<AgentCo
         let pid = cluster.processes()?["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;
         Ok((cluster, u32::try_from(pid)?))
     };
-    let (quiet, scraped) = (start("quiet.star", "telemetry(every = \"5m\")")?, start("scraped.star", "")?);
+    let quiet = start("quiet.star", "telemetry(every = \"5m\")")?;
+    let scraped = start("scraped.star", "")?;
     let node = "n1".parse()?;
     let scrape_bytes = scraped.0.client.metrics(MetricsOf::Node(&node)).await?.len();
-    let (before, began) = ([cpu_time(quiet.1)?, cpu_time(scraped.1)?], Instant::now());
+    let before = [cpu_time(quiet.1)?, cpu_time(scraped.1)?];
+    let began = Instant::now();
     while began.elapsed() < length {
         scraped.0.client.metrics(MetricsOf::Node(&node)).await?;
         tokio::time::sleep(SCRAPE.min(length)).await;

@@ -21,7 +21,8 @@ pub(super) fn fill(path: &Path, nodes: u32, replicas: u32) -> Result<Duration, F
     let tables = Tables::of(nodes, replicas)?;
     let step = step_seconds(Telemetry::default().every, tables.0.iter().map(|(_, columns)| columns.len()).sum());
     let now = u32::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())? / HALF_HOUR * HALF_HOUR;
-    let (history, mut random) = (History::open(path)?, Random::new(1));
+    let history = History::open(path)?;
+    let mut random = Random::new(1);
     let times = |from: u32, to: u32, step: u32| -> Vec<Interval> {
         (from..to).step_by(step as usize).map(|time| (time, step)).collect()
     };
@@ -49,7 +50,8 @@ impl Tables {
             tables.push((Subject::Node(&Name::new(&format!("n-{number}"))?).key(), NODE.map(String::from).into()));
         }
         for number in 0..replicas {
-            let (service, index): (ServiceName, _) = (format!("s-{}", number / 500).parse()?, number % 500);
+            let service: ServiceName = format!("s-{}", number / 500).parse()?;
+            let index = number % 500;
             if index == 0 {
                 tables.push((Subject::Service(&service).key(), SERVICE.map(String::from).into()));
             }

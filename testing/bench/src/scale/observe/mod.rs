@@ -162,7 +162,8 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
         Ok::<_, Failure>(servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, replicas)?)).await?)
     };
     apply(0).await?;
-    let (fleet, mut agents) = (Arc::new(SimulatedFleet::new(servers.addresses.clone(), None)), JoinSet::new());
+    let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone(), None));
+    let mut agents = JoinSet::new();
     for number in 1..=nodes {
         agents.spawn(Agent::new(number, None, Arc::clone(&fleet)).run());
         // If too many connected at once, the kernel would drop connections.

@@ -90,7 +90,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         GitCommand::Serve(arguments) => serve::run(cluster, &arguments),
         GitCommand::Keys(arguments) => {
             if let (key, 0) = arguments.ask(None)? {
-                let (program, socket) = (std::env::current_exe()?, arguments.socket.display());
+                let program = std::env::current_exe()?;
+                let socket = arguments.socket.display();
                 output::line(&format!(
                     "restrict,command=\"'{}' git shell --socket '{socket}' {key}\" {key}",
                     program.display()

@@ -3,8 +3,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring, KeyringContent};
-use icefield_pki::ExpectedPeer;
 use icefield_gitops::{Connections, Folders, Network, SandboxSettings, Session};
+use icefield_pki::ExpectedPeer;
 
 use crate::args::ClusterArgs;
 use crate::building::BuildArguments;
@@ -116,7 +116,8 @@ impl EndpointArgs {
             ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"]
                 .map(|name| (name.into(), authorities.clone().into())),
         );
-        let (program, search_path) = (crate::own_binary().into(), variable("PATH").unwrap_or_default());
+        let program = crate::own_binary().into();
+        let search_path = variable("PATH").unwrap_or_default();
         // Files in /etc/ssl/certs are there anyway.
         let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
         Workshop {

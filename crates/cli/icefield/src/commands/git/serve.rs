@@ -8,8 +8,8 @@ use std::time::Duration;
 use clap::Args;
 use icefield_cache::certificate_config;
 use icefield_client::{Client, Keyring};
-use icefield_listen::Security;
 use icefield_gitops::{Developer, Endpoint, HostKey, serve_https, serve_rounds, serve_socket, serve_ssh};
+use icefield_listen::Security;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 

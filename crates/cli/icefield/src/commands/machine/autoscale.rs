@@ -78,7 +78,8 @@ struct Leaving {
 }
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: &AutoscaleArgs) -> Result<(), CommandError> {
-    let (client, now) = (connect::require(cluster)?, Instant::now());
+    let client = connect::require(cluster)?;
+    let now = Instant::now();
     let mut scaler = PoolScaler {
         client,
         arguments,
@@ -140,14 +141,16 @@ impl PoolScaler<'_> {
     }
 
     async fn round(&mut self) -> Result<(), CommandError> {
-        let (spec, status) = (self.spec().await?, self.client.status(None, connect::NO_WAIT).await?);
+        let spec = self.spec().await?;
+        let status = self.client.status(None, connect::NO_WAIT).await?;
         let is_own = |node: &&NodeStatus| {
             spec.fleet_node(node.name.as_str()).is_some_and(|node| node.pool == Some(&self.arguments.pool))
         };
         let own: Vec<&NodeStatus> = status.nodes.iter().filter(is_own).collect();
         self.follow_starts(&own).await?;
         let usable = own.iter().filter(|node| is_usable(node.state)).count();
-        let (has, mut needed) = (usable + self.starting.len(), self.needed(spec.clone(), &status).await? as usize);
+        let has = usable + self.starting.len();
+        let mut needed = self.needed(spec.clone(), &status).await? as usize;
         // The running replicas may leave less room in one piece than a new layout would.
         if self.starting.is_empty() && lacks_room(&spec, &status, &self.arguments.pool) {
             needed = needed.max(usable + usize::from(!any_is_empty(&own, &status)));
@@ -206,7 +209,8 @@ impl PoolScaler<'_> {
     }
 
     async fn start(&mut self, nodes: Vec<Name>, needed: usize) -> Result<(), CommandError> {
-        let (mut commands, began) = (JoinSet::new(), Instant::now());
+        let mut commands = JoinSet::new();
+        let began = Instant::now();
         self.retry_at = began + RETRY;
         let mut tokens = Vec::new();
         for node in nodes {
@@ -269,7 +273,8 @@ impl PoolScaler<'_> {
                 if matches!(report.state, NodeState::Draining | NodeState::Suspect | NodeState::Lost) {
                     self.client.node(node, NodeAction::Uncordon).await?;
                 }
-                (self.leaving, self.needed_at) = (None, Instant::now());
+                self.leaving = None;
+                self.needed_at = Instant::now();
                 return self.tell(format!("{node} stays after all")).await;
             }
             if !report.is_done() {

@@ -45,7 +45,8 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
         let _ = pass_keys(&keyboard);
         let _ = keyboard.shutdown(Shutdown::Both);
     });
-    let (mut out, mut piece) = (io::stdout(), [0; 4_096]);
+    let mut out = io::stdout();
+    let mut piece = [0; 4_096];
     while let Ok(read @ 1..) = screen.read(&mut piece) {
         out.write_all(&piece[..read])?;
         out.flush()?;

@@ -220,7 +220,8 @@ impl CreateArgs {
                 style("!").yellow()
             ))?;
         }
-        let (bridge, image) = (site.bridge(), site.keep(image)?);
+        let bridge = site.bridge();
+        let image = site.keep(image)?;
         for (((_, name), slot), form) in names.into_iter().zip(slots).zip(self.seed.iter().cycle()) {
             let interface = "eth1".parse().expect("it is a name");
             let seed = Seed {

@@ -102,7 +102,8 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
 }
 
 async fn until_booted(boot: &Boot) -> Belonging {
-    let (mut pause, mut said) = (PAUSES.0, String::new());
+    let mut pause = PAUSES.0;
+    let mut said = String::new();
     loop {
         let error = match boot.attempt().await {
             Ok(booted) => return booted,

@@ -51,9 +51,11 @@ impl KubernetesSeeder {
                     KubernetesAuthority::read(&folder)?.map_or_else(|| KubernetesAuthority::create(&folder), Ok)?;
                 let kubeconfig = authority.write_kubeconfig(&plane.endpoint)?;
                 output::line(&format!("for kubectl: export KUBECONFIG={}", kubeconfig.display()))?;
-                let (token, hash) = (authority.token(None)?.text, authority.hash()?);
+                let token = authority.token(None)?.text;
+                let hash = authority.hash()?;
                 let KubernetesAuthority { certificate, key, .. } = authority;
-                let (pods, services) = (plane.pods.clone(), plane.services.clone());
+                let pods = plane.pods.clone();
+                let services = plane.services.clone();
                 (token, hash, Some(ControlPlaneSeed { pods, services, certificate, key }))
             }
         };

@@ -33,7 +33,8 @@ pub(super) fn as_it_is(spec: &mut Spec, status: &Status) {
     spec.pools.iter_mut().for_each(|(name, pool)| pool.count = counts.get(name).copied().unwrap_or(0));
     for own in &status.services {
         if let Some((service, size)) = spec.services.get_mut(&own.name).zip(own.size.as_ref()) {
-            (service.unit.cpu, service.unit.memory) = (size.asked.cpu, size.asked.memory);
+            service.unit.cpu = size.asked.cpu;
+            service.unit.memory = size.asked.memory;
         }
     }
 }
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_pool_grows_for_what_it_can_help_within_its_bounds() {
-        let (pool, memory): (Name, _) = ("web".parse().unwrap(), Bytes::new(1 << 20));
+        let pool: Name = "web".parse().unwrap();
+        let memory = Bytes::new(1 << 20);
         let mut spec = Spec::empty(pool.clone());
         spec.pools.insert(
             pool.clone(),

@@ -130,7 +130,9 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
         [first, .., last] => format!("{} to {}", name_of(first), name_of(last)),
         _ => wanted.iter().map(name_of).collect(),
     };
-    let (done, seeds, out) = (style("✓").green(), count(wanted.len() as u64, "seed"), arguments.out.display());
+    let done = style("✓").green();
+    let seeds = count(wanted.len() as u64, "seed");
+    let out = arguments.out.display();
     output::line(&format!(
         "{done} {seeds} in {out}: {which}; the join token {} {effect}, and ends in {}",
         token.id(),
@@ -155,7 +157,9 @@ impl SeedArgs {
         let wanted = free.map(|(number, node)| Ok((self.network(&node, number - 1)?, node)));
         let wanted: Vec<(Option<Network>, Name)> = wanted.collect::<Result<_, CommandError>>()?;
         if wanted.len() < self.count.unwrap_or(1) as usize {
-            let (seeded, all, out) = (pool.count as usize - wanted.len(), pool.count, self.out.display());
+            let seeded = pool.count as usize - wanted.len();
+            let all = pool.count;
+            let out = self.out.display();
             return Err(CommandError::new(format!(
                 "{out} has seeds for {seeded} of the {all} machines of pool {name} already"
             ))
@@ -173,7 +177,8 @@ impl SeedArgs {
             output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
         }
         let seeder = KubernetesSeeder::new(&infrastructure_folder(&spec.cluster)?, name, pool)?;
-        let (done, seeds) = (style("✓").green(), count(wanted.len() as u64, "seed"));
+        let done = style("✓").green();
+        let seeds = count(wanted.len() as u64, "seed");
         for (network, node) in wanted {
             let seed =
                 Seed { network, zone: self.zone.clone(), authorized_keys: keys.to_vec(), ..seeder.seed(node.clone())? };

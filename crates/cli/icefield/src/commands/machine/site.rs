@@ -164,7 +164,8 @@ impl Site {
             self.serve_seeds()?;
         }
         machine.start(&self.seeds(), &self.seed_url())?;
-        let (name, address) = (&machine.name, self.bridge().address(machine.settings.slot).addr());
+        let name = &machine.name;
+        let address = self.bridge().address(machine.settings.slot).addr();
         output::line(&format!("{} {name} boots, at {address}", style("…").yellow()))
     }
 
@@ -192,7 +193,8 @@ impl Site {
         fs::create_dir_all(&folder)?;
         for name in ["disk.qcow2", "kernel", "initrd", "cmdline"].into_iter().filter(|name| !folder.join(name).exists())
         {
-            let (from, draft) = (fs::canonicalize(image.folder.join(name))?, folder.join("draft"));
+            let from = fs::canonicalize(image.folder.join(name))?;
+            let draft = folder.join("draft");
             let _ = fs::remove_file(&draft);
             fs::hard_link(&from, &draft).or_else(|_| fs::copy(&from, &draft).map(drop))?;
             fs::rename(draft, folder.join(name))?;

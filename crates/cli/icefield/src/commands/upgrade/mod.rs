@@ -68,7 +68,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
         output::line(&format!("{} {name} is left out: {reason}", style("!").yellow()))?;
     }
     let outcome = |upgraded: usize| {
-        let (upgraded, left) = (count(upgraded as u64, "machine"), count(skipped.len() as u64, "machine"));
+        let upgraded = count(upgraded as u64, "machine");
+        let left = count(skipped.len() as u64, "machine");
         let summary = format!("{upgraded} upgraded, {current} had this program already");
         match skipped.is_empty() {
             true => output::line(&format!("{} {summary}", style("✓").green())).map(|()| 0),

@@ -89,8 +89,8 @@ impl<'a> Trial<'a> {
         if last.as_ref().is_none_or(|(asked, _)| *asked < since) {
             let asked = Instant::now();
             let view = self.runtime.block_on(async {
-                let (servers, status) =
-                    (self.client.members().await.ok()?, self.client.status(None, connect::NO_WAIT).await.ok()?);
+                let servers = self.client.members().await.ok()?;
+                let status = self.client.status(None, connect::NO_WAIT).await.ok()?;
                 Some(Arc::new(ClusterView { servers, status }))
             });
             *last = Some((asked, view));
@@ -150,7 +150,8 @@ impl<'a> Trial<'a> {
             true => Ok(()),
             false => Err(TrialFailure::Unwell("its program has ended; `journalctl -u 'icefield-*'` there says why")),
         };
-        let (began, mut well_since) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut well_since = None;
         for round in 1_u64.. {
             let since = Instant::now();
             std::thread::sleep(PAUSE);

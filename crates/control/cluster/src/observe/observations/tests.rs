@@ -32,7 +32,8 @@ fn nodes_are_paired_with_what_was_heard_of_them() {
 
 #[test]
 fn a_report_that_is_still_true_grows_older() {
-    let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
+    let mut seen = Observations::new(time(0));
+    let n1 = name("n1");
     let alive = |number| Alive::new(time(1), number);
     assert!(!seen.alive(&n1, &alive(1), time(900)), "there is none yet");
     seen.heartbeat(&n1, heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 0)]), time(1_000));
@@ -47,7 +48,8 @@ fn a_report_that_is_still_true_grows_older() {
 
 #[test]
 fn an_agent_that_was_started_anew_was_not_late() {
-    let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
+    let mut seen = Observations::new(time(0));
+    let n1 = name("n1");
     seen.heartbeat(&n1, heartbeat(vec![]), time(1_000));
     seen.heartbeat(&n1, heartbeat(vec![]), time(2_500));
     assert_eq!(seen.gap("n1", time(2_500)), Millis::new(1_500));
@@ -84,7 +86,8 @@ fn a_node_that_always_has_news_leaves_room_for_others() {
 
 #[test]
 fn a_node_whose_facts_change_all_the_time_is_asked_for_them_later() {
-    let (mut seen, n1) = (Observations::new(time(0)), name("n1"));
+    let mut seen = Observations::new(time(0));
+    let n1 = name("n1");
     let alive = Alive::new(time(1), 1);
     seen.heartbeat(&n1, heartbeat(vec![]), time(0));
     while seen.may_record(&n1, time(0)) {

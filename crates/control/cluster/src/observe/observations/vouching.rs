@@ -36,7 +36,8 @@ impl Observations {
             };
             observed.vouched_by.retain(|session| *session != id);
             if now - *silence > observed.heard_at {
-                (observed.heard_at, observed.deaf) = (now - *silence, self.deaf);
+                observed.heard_at = now - *silence;
+                observed.deaf = self.deaf;
             }
         }
         let session = Session { at: now, deaf: self.deaf, confirmed_at: now - vouching.heard_within };
@@ -90,7 +91,8 @@ impl Observations {
         if let Some(session) = newest.filter(|session| session.confirmed_at > observed.heard_at)
             && let Some(observed) = self.nodes.get_mut(node)
         {
-            (observed.heard_at, observed.deaf) = (session.confirmed_at, session.deaf);
+            observed.heard_at = session.confirmed_at;
+            observed.deaf = session.deaf;
         }
     }
 }

@@ -4,8 +4,8 @@
 use icefield_api::{
     ProblemBasis, RebalanceLayout, RebalanceProblem, RebalanceProposal, SCHEMA, SolverOutcome, StateVersion,
 };
-use icefield_placement::{Effort, Solver, SolverResult};
 use icefield_optimizer::{self as search, Improved, InvalidProblem};
+use icefield_placement::{Effort, Solver, SolverResult};
 use icefield_spec::Millis;
 
 use super::{

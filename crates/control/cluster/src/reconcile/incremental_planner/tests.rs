@@ -31,7 +31,8 @@ const VERSIONS: [&str; 3] = ["a", "b", "c"];
 
 fn happening() -> impl Strategy<Value = StateChange> {
     use NodeAction::{Cordon, Drain, Uncordon};
-    let (node, quota) = (0..NODES.len(), prop::option::of(0..4_u32));
+    let node = 0..NODES.len();
+    let quota = prop::option::of(0..4_u32);
     let action = prop::sample::select(vec![Cordon, Drain, Uncordon]);
     prop_oneof![
         3 => (0..=NODES.len(), (0..VERSIONS.len(), 0..6_u32), any::<bool>(), 0..3_u32, quota)
@@ -60,7 +61,8 @@ fn declared(nodes: usize, web: (usize, u32), log: bool, db: u32, quota: Option<u
     web.update.max_surge = 2;
     web.rules.spread = vec![icefield_spec::Spread { max: Some(2), ..icefield_spec::Spread::over("node") }];
     if quota.is_some() {
-        let (wait, keep) = (icefield_spec::Wait::Confirm, "1s".parse().unwrap());
+        let wait = icefield_spec::Wait::Confirm;
+        let keep = "1s".parse().unwrap();
         web.update.kind = icefield_spec::Strategy::BlueGreen { wait, keep };
     }
     if let Some(replicas) = quota {
@@ -106,7 +108,8 @@ fn happen(sample: &mut Sample, happening: &StateChange) {
         StateChange::Finish => rollout(RolloutStep::Finish),
         StateChange::Fail => rollout(RolloutStep::Fail { reason: "it crashed".into() }),
         StateChange::Follow => {
-            let (seen, changes) = (sample.state.version, solve(&sample.state, UnjoinedNodes::Absent).changes);
+            let seen = sample.state.version;
+            let changes = solve(&sample.state, UnjoinedNodes::Absent).changes;
             Some(Command::Place { at: time(1), seen, changes })
         }
         StateChange::Note => Some(Command::Note { at: time(1), notes: Vec::new() }),
@@ -119,12 +122,14 @@ fn happen(sample: &mut Sample, happening: &StateChange) {
 #[test]
 fn what_a_rollout_finds_nowhere_starts_at_the_new_revision() {
     let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
-    let (mut planner, node): (_, Name) = (IncrementalPlanner::default(), name("n1"));
+    let mut planner = IncrementalPlanner::default();
+    let node: Name = name("n1");
     let mut happen = |sample: &mut Sample, command| {
         sample.done(command);
         let afresh = solve(&sample.state, UnjoinedNodes::Absent);
         assert_eq!(planner.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()), afresh);
-        let (seen, changes) = (sample.state.version, afresh.changes);
+        let seen = sample.state.version;
+        let changes = afresh.changes;
         if !changes.is_empty() {
             sample.done(Command::Place { at: time(1), seen, changes });
             assert_eq!(

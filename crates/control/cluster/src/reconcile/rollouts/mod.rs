@@ -36,7 +36,9 @@ pub(super) fn due(
     now: Timestamp,
 ) -> Vec<Command> {
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
-    let (first, mut examined, mut commands) = (next.take(), 0, Vec::new());
+    let first = next.take();
+    let mut examined = 0;
+    let mut commands = Vec::new();
     let is_later = |(name, _): &(&ServiceName, _)| first.as_ref() <= Some(name);
     let services = spec.services.iter().filter(is_later).chain(spec.services.iter().take_while(|one| !is_later(one)));
     for (name, service) in services {

@@ -193,7 +193,8 @@ mod tests {
         let index = sample.state.attempts;
         sample.done(step(JobStep::Attempt { run }));
         let to = Assignment { node: name("n1"), revision, ports: Default::default() };
-        let (replica, kind) = (ReplicaId::new(name(job), ReplicaIndex::new(index)), ChangeKind::Place { to });
+        let replica = ReplicaId::new(name(job), ReplicaIndex::new(index));
+        let kind = ChangeKind::Place { to };
         let changes = vec![Change { replica, kind, reason: "new replica".into() }];
         sample.done(Command::Place { at, seen: sample.state.version, changes });
         sample.done(step(JobStep::Ended {

@@ -44,7 +44,8 @@ fn a_declaration_and_the_fleet_leave_each_other_alone() {
     assert_eq!(*sample.state.spec_of(first).unwrap(), fleet("a"), "a busy team does not push out the fleet's history");
     assert_eq!(sample.state.releases.of(&"shop@staging".parse().unwrap()).len(), RELEASES);
 
-    let (declaration, nothing) = (Declaration::new("shop@staging".parse().unwrap()), Arc::new(spec(&[], &[])));
+    let declaration = Declaration::new("shop@staging".parse().unwrap());
+    let nothing = Arc::new(spec(&[], &[]));
     sample.done(Command::Declare { at: time(7), declaration, spec: nothing, expect: None });
     assert_eq!(services(&sample), ["dns", "shop/web"]);
     assert!(sample.state.releases.names().eq([&"shop".parse().unwrap()]));
@@ -80,7 +81,10 @@ fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
     {
         let wanted = declaration.parse::<DeclarationName>().unwrap().namespace().unwrap();
         let namespaces = sample.state.with_environments([name("shop")].into(), Some(&wanted));
-        let (who, from, operation, subject) = ("user sam".into(), String::new(), String::new(), String::new());
+        let who = "user sam".into();
+        let from = String::new();
+        let operation = String::new();
+        let subject = String::new();
         let author = Some(Author { at: time(5), who, from, operation, subject, namespaces });
         let version = sample.state.version.next();
         let applied = sample.state.apply(

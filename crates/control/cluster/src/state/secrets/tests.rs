@@ -1,8 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{RolloutState, SecretValue};
-use icefield_spec::{Job, Schedule, SecretVersion, Spec};
 use icefield_secrets::{ClusterKey, ServerKey};
+use icefield_spec::{Job, Schedule, SecretVersion, Spec};
 
 use super::{Grant, KeyRecord, SecretId, SecretStep};
 use crate::state::sample::{Sample, name, refusal, spec, time};
@@ -11,7 +11,8 @@ use crate::view;
 
 /// Gives the state a cluster key that is granted to its only server.
 fn with_key(sample: &mut Sample) -> (ClusterKey, ServerKey) {
-    let (key, server) = (ClusterKey::generate().unwrap(), ServerKey::generate());
+    let key = ClusterKey::generate().unwrap();
+    let server = ServerKey::generate();
     let grant = Grant { public: server.public(), sealed: key.grant(&server.public()).unwrap() };
     let record = KeyRecord { id: key.id().clone(), granted: BTreeMap::from([("s1".to_owned(), grant)]) };
     sample.done(Command::Secret {
@@ -103,7 +104,8 @@ fn another_value_is_another_revision_of_the_services_that_use_it_alone() {
     sample.done(set(&key, "other", "x"));
     assert_eq!(sample.state.services, before, "nobody uses it");
     sample.done(set(&key, "db", "hunter3"));
-    let (web, api) = (&sample.state.services["web"], &sample.state.services["api"]);
+    let web = &sample.state.services["web"];
+    let api = &sample.state.services["api"];
     assert_eq!((web.rollout.state, web.rollout.from), (RolloutState::Progressing, Some(before["web"].target)));
     assert_ne!(web.target, before["web"].target);
     assert_eq!(api, &before["api"]);
@@ -232,7 +234,8 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
 #[test]
 fn a_new_key_takes_over_all_of_a_moment_or_nothing() {
     let (mut sample, key) = settled();
-    let (next, server) = (ClusterKey::generate().unwrap(), ServerKey::generate());
+    let next = ClusterKey::generate().unwrap();
+    let server = ServerKey::generate();
     let change = |sample: &Sample, last: u64| {
         let rewrapped = sample.state.secrets.records.iter().flat_map(|(id, record)| {
             let versions = record.versions.iter();

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use icefield_api::{JoinRole, NodeAction, Role, RotationPhase, TokenProof};
 use icefield_pki::{Authority, Chain, Identity, JoinToken, KeyPair, UserToken};
-use icefield_spec::{Millis, Revision, SecretVersion, Timestamp};
 use icefield_secrets::{ClusterKey, KeyId, ServerKey};
+use icefield_spec::{Millis, Revision, SecretVersion, Timestamp};
 
 use super::*;
 use crate::observe::Observations;
@@ -50,7 +50,8 @@ impl Cluster {
         let authority = authority();
         let token = UserToken::generate(authority.fingerprint()).unwrap();
         let server = issue(&authority, Identity::Server(name("s1")), time(NOW));
-        let (admin, secret) = (name("admin"), secret(&token, None));
+        let admin = name("admin");
+        let secret = secret(&token, None);
         let authority = self.sealed(&authority);
         self.done(TrustStep::Found { authority, server, admin, token: secret });
         token
@@ -93,7 +94,8 @@ impl Cluster {
 
     fn join_token(&mut self, role: JoinRole, only: Option<&str>) -> JoinToken {
         let token = JoinToken::generate(self.trust().mark.unwrap().signer).unwrap();
-        let (hash, expires) = (token.hash(), self.now + Millis::new(HOUR));
+        let hash = token.hash();
+        let expires = self.now + Millis::new(HOUR);
         let record =
             JoinRecord { hash, role, name: only.map(name), expires, by: "user admin".into(), used: None, pool: None };
         self.done(TrustStep::CreateJoinToken { id: token.id(), record });
@@ -120,7 +122,9 @@ impl Cluster {
     /// Returns a machine's report that it has the present bundle, with a renewal to `next` if that is given.
     fn renewal(&self, shown: &Chain, next: Option<&Chain>) -> TrustStep {
         let renewal = next.map(|next| Renewal { shown: shown.starts(), next: next.starts(), key: next.key() });
-        let (identity, authority, key) = (shown.identity().clone(), shown.authority(), shown.key());
+        let identity = shown.identity().clone();
+        let authority = shown.authority();
+        let key = shown.key();
         TrustStep::Told { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
     }
 
@@ -176,7 +180,8 @@ fn certificates_count_from_the_first_one_on() {
     let (mut cluster, _) = Cluster::new();
     let first = cluster.join("n1");
     assert!(cluster.admits(&first));
-    let (of_others, server) = (cluster.chain(node("n2")), cluster.chain(Identity::Server(name("n1"))));
+    let of_others = cluster.chain(node("n2"));
+    let server = cluster.chain(Identity::Server(name("n1")));
     assert!(!cluster.admits(&of_others) && !cluster.admits(&server));
     cluster.now += Millis::new(1_000);
     let renewed = cluster.chain(node("n1"));
@@ -285,7 +290,8 @@ fn a_restored_cluster_learns_keys_before_a_rotation() {
 #[test]
 fn a_node_that_was_never_heard_of_is_removed() {
     let remove = |cluster: &mut Cluster| {
-        let (at, action) = (cluster.now, NodeAction::Remove);
+        let at = cluster.now;
+        let action = NodeAction::Remove;
         cluster.sample.command(Command::Node { at, node: name("n1"), action })
     };
     let (mut cluster, _) = Cluster::new();
@@ -314,7 +320,8 @@ fn a_cluster_that_begins_anew_has_one_server_and_learns_keys_again() {
 #[test]
 fn a_rotation_waits_for_everyone_in_both_phases() {
     let (mut cluster, _) = Cluster::new();
-    let (server, n1) = (Identity::Server(name("s1")), cluster.join("n1"));
+    let server = Identity::Server(name("s1"));
+    let n1 = cluster.join("n1");
     let token = cluster.join_token(JoinRole::Node, None);
     let step = cluster.enrol(&token, "n2", node("n2"));
     cluster.done(step.clone());

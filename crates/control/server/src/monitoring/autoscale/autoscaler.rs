@@ -66,7 +66,8 @@ impl Autoscaler {
     }
 
     pub(super) fn teach(&mut self, lessons: Lessons, now: u32) {
-        (self.lessons, self.learned) = (lessons, Some(now));
+        self.lessons = lessons;
+        self.learned = Some(now);
     }
 
     /// Decides at the end of a step with the measurements in `row`; `lacks_metrics` is true if those of a replica could not be read.
@@ -85,8 +86,8 @@ impl Autoscaler {
         // The sum of the other replicas looks like a load that has fallen.
         let is_partial =
             lacks_metrics && self.auto.target != LoadTarget { cpu: self.auto.target.cpu, ..LoadTarget::default() };
-        let (is_pinned, is_complete) =
-            (status.scale.is_some(), !is_partial && need.is_some_and(|need| need.is_complete));
+        let is_pinned = status.scale.is_some();
+        let is_complete = !is_partial && need.is_some_and(|need| need.is_complete);
         let is_rolling = status
             .rollout
             .as_ref()

@@ -44,14 +44,18 @@ impl PastLoads {
         days: u32,
         (now, step): (u32, u32),
     ) -> Result<Self, HistoryError> {
-        let (key, length) = (Subject::Service(name).key(), seconds(auto.day).saturating_mul(days));
+        let key = Subject::Service(name).key();
+        let length = seconds(auto.day).saturating_mul(days);
         let fine = history.read(&key, length.min(DAY), now)?;
         let coarse = if length > DAY { history.read(&key, length, now)? } else { Points::default() };
-        let (mut needs, mut healthy, mut starts, mut meter) = (Vec::new(), Vec::new(), Vec::new(), Meter::default());
+        let mut needs = Vec::new();
+        let mut healthy = Vec::new();
+        let mut starts = Vec::new();
+        let mut meter = Meter::default();
         for (points, end) in [(&coarse, fine.times.first().map_or(now, |(time, _)| *time)), (&fine, u32::MAX)] {
             for (row, &(time, seconds)) in points.times.iter().enumerate().take_while(|(_, (time, _))| *time < end) {
-                let (reading, interval) =
-                    (reading(service, &auto.target, points, row), (time, seconds.min(end - time)));
+                let reading = reading(service, &auto.target, points, row);
+                let interval = (time, seconds.min(end - time));
                 needs.push((
                     interval,
                     meter.need(service, &auto.target, &reading).map_or(f32::NAN, |need| need.replicas),

@@ -46,7 +46,8 @@ pub(super) fn decide(
     (spec, status): (&Spec, &Status),
     Frame { rows, problems, .. }: &Frame,
 ) -> Decided {
-    let (mut autoscalers, mut decided) = (monitoring.autoscalers.lock(), Decided::default());
+    let mut autoscalers = monitoring.autoscalers.lock();
+    let mut decided = Decided::default();
     let step = monitoring.step.load(Ordering::Relaxed);
     autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.is_for(service)));
     for status in &status.services {
@@ -67,7 +68,8 @@ pub(super) fn decide(
 impl Decided {
     /// Proposes the changes and the events. A change that is lost is decided again after the next step.
     pub(super) async fn propose(self, app: &App) {
-        let (Self { changes, notes, sizes, risks, traffic }, at) = (self, app.clock.now());
+        let Self { changes, notes, sizes, risks, traffic } = self;
+        let at = app.clock.now();
         let commands = [
             (!changes.is_empty()).then_some(Command::Autoscale { at, changes }),
             (!sizes.is_empty()).then_some(Command::Resize { at, changes: sizes }),
@@ -88,7 +90,8 @@ pub(super) async fn learn(app: &Arc<App>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let due: Vec<ServiceName> = {
-            let (autoscalers, time) = (app.monitoring.autoscalers.lock(), now(app));
+            let autoscalers = app.monitoring.autoscalers.lock();
+            let time = now(app);
             autoscalers.iter().filter(|(_, autoscaler)| autoscaler.is_due(time)).map(|(name, _)| name.clone()).collect()
         };
         for name in due {
@@ -101,7 +104,9 @@ pub(super) async fn learn(app: &Arc<App>) {
 
 async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
     let service = app.group.state().await.spec.as_ref()?.services.get(&name)?.clone();
-    let (auto, time, step) = (service.autoscale.clone()?, now(app), app.monitoring.step.load(Ordering::Relaxed));
+    let auto = service.autoscale.clone()?;
+    let time = now(app);
+    let step = app.monitoring.step.load(Ordering::Relaxed);
     let learned = app.monitoring.history.with(move |history| {
         let past = PastLoads::read(history, (&name, &service, &auto), Lessons::DAYS, (time, step))?;
         Ok((Lessons::learn(&past.needs, &auto, past.start), name, service))

@@ -36,9 +36,12 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
     let autoscaler =
         app.monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.is_for(&service)).cloned();
     let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
-    let (time, step) = (now(app), app.monitoring.step.load(Ordering::Relaxed));
+    let time = now(app);
+    let step = app.monitoring.step.load(Ordering::Relaxed);
     let answer = app.monitoring.history.read(move |history| {
-        let (auto, lessons, day) = (&autoscaler.auto, &autoscaler.lessons, seconds(autoscaler.auto.day));
+        let auto = &autoscaler.auto;
+        let lessons = &autoscaler.lessons;
+        let day = seconds(autoscaler.auto.day);
         let loads = PastLoads::read(history, (&name, &service, auto), 1, (time, step))?;
         let parts = |from: u32| {
             (0..PARTS).map(move |part| [part, part + 1].map(|part| from.saturating_add(part * day / PARTS)))
@@ -131,7 +134,8 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
         )
     };
     let auto = service.autoscale.clone().unwrap_or_else(usual);
-    let (time, step) = (now(app), app.monitoring.step.load(Ordering::Relaxed));
+    let time = now(app);
+    let step = app.monitoring.step.load(Ordering::Relaxed);
     let answer = app.monitoring.history.read(move |history| {
         let PastLoads { needs, start, .. } = PastLoads::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);

@@ -21,7 +21,8 @@ fn a_server_alone_is_read_only_while_its_disk_is_full() {
     let timings = Timings { snapshot_every: 1, ..Timings::default() };
     let mut group = Group::start_in(1, timings, |_| Some(home.path().join("server")));
     let client = group.client();
-    let (mut number, mut acknowledged) = (0, StateVersion::default());
+    let mut number = 0;
+    let mut acknowledged = StateVersion::default();
     let mut apply = |group: &Group| {
         number += 1;
         let applied = group.block_on(client.apply(&request(number)));

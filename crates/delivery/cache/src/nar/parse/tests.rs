@@ -140,7 +140,8 @@ impl Builder {
 }
 
 fn read(bytes: &[u8], piece: usize) -> io::Result<Tree> {
-    let (mut parser, mut builder) = (Parser::default(), Builder::default());
+    let mut parser = Parser::default();
+    let mut builder = Builder::default();
     for piece in bytes.chunks(piece) {
         parser.read(piece, &mut |event| {
             builder.entry_named(event);
@@ -239,7 +240,8 @@ fn a_listing_says_what_is_where() {
     let file = |contents: &[u8]| Tree::File { executable: true, contents: contents.to_vec() };
     let bin = Tree::Folder([(b"a\"b".to_vec(), file(b"hello")), (b"c".to_vec(), Tree::Link(b"a".to_vec()))].into());
     let bytes = nar(&Tree::Folder([(b"bin".to_vec(), bin), (b"empty".to_vec(), Tree::Folder([].into()))].into()));
-    let (mut parser, mut listing) = (Parser::default(), Listing::new(Vec::new()).unwrap());
+    let mut parser = Parser::default();
+    let mut listing = Listing::new(Vec::new()).unwrap();
     parser.read(&bytes, &mut |event| listing.record(event)).unwrap();
     let listing: serde_json::Value = serde_json::from_slice(&listing.finish().unwrap()).unwrap();
     let offset = listing["root"]["entries"]["bin"]["entries"]["a\"b"]["narOffset"].as_u64().unwrap() as usize;

@@ -47,7 +47,8 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
                 }
                 Run::Container(container) => {
                     let icefield_spec::Image::Registry(image) = &container.image else { unreachable!() };
-                    let (file, data) = ("/etc/icefield/endpoints/web.json", "/var/lib/icefield/volumes/store-0/data");
+                    let file = "/etc/icefield/endpoints/web.json";
+                    let data = "/var/lib/icefield/volumes/store-0/data";
                     let volumes = [
                         &format!("{file}:{file}:ro"),
                         "/etc/icefield/files/store-0/etc/redis.conf:/etc/redis.conf:ro",
@@ -104,7 +105,8 @@ fn a_job_in_a_container_is_a_plain_unit() {
     spec.jobs.get_mut("migrate").expect("it is declared").unit.run = serde_json::from_value(run).expect("a container");
     let files = |target| emit(target, &spec, &plans(&spec)).expect("the shop can be written");
     let nix = Nix::of(&files(Target::Nix));
-    let (config, units) = (nix.node("metal-1"), files(Target::Systemd));
+    let config = nix.node("metal-1");
+    let units = files(Target::Systemd);
     let unit = units.get("nodes/metal-1/systemd/system/icefield-migrate@0.service").expect("it is no quadlet");
     let of_nix = config["systemd"]["services"]["icefield-migrate@0"]["serviceConfig"]["ExecStart"].as_str();
     for line in [of_nix, unit.lines().find_map(|line| line.strip_prefix("ExecStart="))] {

@@ -138,7 +138,8 @@ impl Running {
 
     /// Waits for a certain report. If `in_contact` is true, servers answer all the while.
     async fn until(&mut self, in_contact: bool, done: impl Fn(&SystemReport) -> bool) -> SystemReport {
-        let (reports, contact) = (&mut self.reports, &self.contact);
+        let reports = &mut self.reports;
+        let contact = &self.contact;
         let waits = async {
             loop {
                 if in_contact {
@@ -189,7 +190,8 @@ async fn what_is_not_in_the_store_is_fetched() {
         let output = Command::new(program).args(arguments).envs(&host.environment).output().unwrap();
         assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
     };
-    let (path, cache) = (host.system("v2"), format!("file://{}", host.path("cache").display()));
+    let path = host.system("v2");
+    let cache = format!("file://{}", host.path("cache").display());
     let wanted = host.wanted("v2", 1);
     run("nix", &["--extra-experimental-features", "nix-command", "copy", "--to", &cache, path.as_str()]);
     fs::remove_file(host.path("nix/systems/v2")).unwrap();

@@ -9,7 +9,8 @@ fn hold(world: &mut World, is_held: bool) {
 
 #[test]
 fn a_held_replica_ends_and_starts_again_when_it_is_let_go() {
-    let (mut world, id) = (World::new(plan(&[("web/0", &unit(1, None))])), "web/0".parse().unwrap());
+    let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
+    let id = "web/0".parse().unwrap();
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
     assert!(world.act().is_empty());

@@ -186,7 +186,8 @@ fn incarnation(unit: &Unit) -> Incarnation {
 
 #[test]
 fn a_good_check_needs_no_decision_only_after_another_good_one() {
-    let (mut world, id) = (World::new(plan(&[("web/0", &unit(1, Some(health())))])), "web/0".parse().unwrap());
+    let mut world = World::new(plan(&[("web/0", &unit(1, Some(health())))]));
+    let id = "web/0".parse().unwrap();
     let pass_again = |world: &mut World| {
         world.state.pass_again(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
     };

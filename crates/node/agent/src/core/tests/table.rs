@@ -55,7 +55,8 @@ fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
 fn what_is_never_restarted_is_not_by_the_next_agent_either() {
     let once = Unit { restart: RestartPolicy::NEVER, ..unit(1, None) };
     let mut world = World::new(plan(&[("web/0", &once)]));
-    let (incarnation, exit) = (incarnation(&once), Exit { code: Some(0), took: Millis::default() });
+    let incarnation = incarnation(&once);
+    let exit = Exit { code: Some(0), took: Millis::default() };
     let how = "exited with status 0, while no agent was there".into();
     world.state.adopt(
         "web/0".parse().unwrap(),
@@ -135,7 +136,8 @@ fn what_is_not_wanted_is_stopped_killed_and_removed() {
 
 #[test]
 fn a_change_while_it_stops_waits_for_the_end() {
-    let (old, new) = (unit(1, None), unit(2, None));
+    let old = unit(1, None);
+    let new = unit(2, None);
     let mut world = up(&old);
     world.plan = Some(plan(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
@@ -153,7 +155,8 @@ fn a_change_while_it_stops_waits_for_the_end() {
 
 #[test]
 fn what_is_being_started_and_not_wanted_is_stopped_until_it_is() {
-    let (old, new) = (unit(1, None), unit(2, None));
+    let old = unit(1, None);
+    let new = unit(2, None);
     let mut world = World::new(plan(&[("web/0", &old)]));
     assert_eq!(world.act(), ["start web/0"]);
     world.plan = Some(plan(&[("web/0", &new)]));
@@ -173,7 +176,9 @@ fn what_is_being_started_and_not_wanted_is_stopped_until_it_is() {
 fn what_an_earlier_agent_was_starting_is_waited_for() {
     let unit = unit(1, None);
     let mut world = World::new(plan(&[("web/0", &unit)]));
-    let (incarnation, grace, drain) = (incarnation(&unit), unit.stop_grace, super::super::drain(&unit));
+    let incarnation = incarnation(&unit);
+    let grace = unit.stop_grace;
+    let drain = super::super::drain(&unit);
     world.state.adopt(
         "web/0".parse().unwrap(),
         InitialState::Starting { incarnation, grace, drain, restarts: 4, failures: 0 },

@@ -59,7 +59,8 @@ fn join_file_system(home: &ReplicaHome) -> io::Result<()> {
     let credentials = process.credentials().ok_or_else(gone)?;
     move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount)).doing("enter the container")?;
     let groups: Vec<Gid> = credentials.groups.into_iter().map(Gid::from_raw).collect();
-    let (user, group) = (Uid::from_raw(credentials.uid), Gid::from_raw(credentials.gid));
+    let user = Uid::from_raw(credentials.uid);
+    let group = Gid::from_raw(credentials.gid);
     set_thread_groups(&groups)?;
     set_thread_res_gid(group, group, group)?;
     set_thread_res_uid(user, user, user)?;

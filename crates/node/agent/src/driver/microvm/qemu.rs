@@ -63,7 +63,9 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
     }
     let mut network = format!("user,id=net,ipv6=off,dhcpstart={GUEST_ADDRESS}");
     for forward in forwards {
-        let (protocol, address, port) = (forward.protocol, forward.ipv4()?, forward.from.port());
+        let protocol = forward.protocol;
+        let address = forward.ipv4()?;
+        let port = forward.from.port();
         network += &format!(",hostfwd={protocol}:{address}:{port}-{GUEST_ADDRESS}:{}", forward.to);
     }
     command.args(["-netdev", &network]);

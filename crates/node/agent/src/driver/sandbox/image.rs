@@ -130,18 +130,21 @@ impl NodeImage {
             let hash = Hash::of(text.as_bytes());
             fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
         };
-        let (mut layers, mut room) = (Vec::new(), LARGEST_IMAGE);
+        let mut layers = Vec::new();
+        let mut room = LARGEST_IMAGE;
         let draft = folder.join("layer");
         for layer in &self.layers {
             let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
             let to = BufWriter::with_capacity(1 << 20, CarefulFile { file: File::create(&draft)?, disk });
             icefield_archive::clean_layer(from, to, room)?;
-            let (hash, size) = (Hash::read(File::open(&draft)?)?, fs::metadata(&draft)?.len());
+            let hash = Hash::read(File::open(&draft)?)?;
+            let size = fs::metadata(&draft)?.len();
             fs::rename(&draft, blobs.join(hash.hex()))?;
             layers.push(describe("layer.v1.tar", hash, size));
             room = room.saturating_sub(size);
         }
-        let (given, settings) = (self.read_config()?, self.settings()?);
+        let given = self.read_config()?;
+        let settings = self.settings()?;
         // Without `=`, an entry would import variables of Podman's own environment.
         let env: Vec<&String> = settings.env.iter().flatten().filter(|entry| entry.contains('=')).collect();
         let config = json!({

@@ -52,7 +52,8 @@ impl Podman {
         let program = host.tool("podman")?;
         // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
         let runtime = host.tool("runc").ok().filter(|_| has_version_1());
-        let (path, home) = (host.tool_path.clone(), host.base_env.get("HOME").cloned());
+        let path = host.tool_path.clone();
+        let home = host.base_env.get("HOME").cloned();
         let podman = match Self::find(&host.home) {
             Some(known) => Self { program, path, home, runtime, ..known },
             None => {

@@ -8,8 +8,8 @@ fn replicas_are_spread_evenly_at_the_start_of_a_rollout() {
     let mut fleet = three();
     let demand = |revision: &str, indexes: &[u32]| {
         with(|web| {
-            (web.revision, web.indexes) =
-                (Revision::of(revision), indexes.iter().copied().map(ReplicaIndex::new).collect());
+            web.revision = Revision::of(revision);
+            web.indexes = indexes.iter().copied().map(ReplicaIndex::new).collect();
             web.rules.spread = vec![spread("zone", None)];
         })
     };

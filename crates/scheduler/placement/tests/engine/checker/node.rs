@@ -81,8 +81,8 @@ pub(super) fn overloads(fleet: &Fleet) -> Vec<String> {
         for resource in resources(fleet) {
             let on_node = fleet.placement.iter().filter(|(_, at)| at.node == *name);
             let demands = on_node.filter_map(|(id, _)| demand_of(fleet, &id));
-            let (needed, limit) =
-                (demands.map(|demand| need(demand, &resource)).sum::<u64>(), limit(fleet, host, &resource));
+            let needed = demands.map(|demand| need(demand, &resource)).sum::<u64>();
+            let limit = limit(fleet, host, &resource);
             if needed > limit {
                 found.push(format!("{resource} of {name}: {needed} of {limit}"));
             }

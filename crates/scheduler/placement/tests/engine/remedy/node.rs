@@ -28,7 +28,8 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
         }
         ["add", "a", "node", "like", node, ref but @ ..] => {
             let mut host = fleet.host(node).clone();
-            (host.name, host.acceptance) = (other_node(), Acceptance::Ready);
+            host.name = other_node();
+            host.acceptance = Acceptance::Ready;
             host.labels.insert("node".into(), host.name.to_string());
             match but {
                 ["in", "another", label] => {

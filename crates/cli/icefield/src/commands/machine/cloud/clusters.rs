@@ -205,7 +205,8 @@ impl<'a> Clusters<'a> {
         if machines.is_empty() {
             return Ok(());
         }
-        let (client, nodes) = (self.client()?, of_role(&machines, Role::Node));
+        let client = self.client()?;
+        let nodes = of_role(&machines, Role::Node);
         let before = self.nodes(&client)?;
         let drained = self.runtime.block_on(drain(&client, &nodes, timeout, force)).map_err(kept);
         // A volume may have come to one of them since the plan was made.

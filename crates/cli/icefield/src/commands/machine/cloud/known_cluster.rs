@@ -37,7 +37,8 @@ impl KnownCluster {
             return Ok(now);
         };
         if known.authority != now.authority && !known.servers.iter().any(|server| now.servers.contains(server)) {
-            let (then, now) = (known.servers.join(", "), now.servers.join(", "));
+            let then = known.servers.join(", ");
+            let now = now.servers.join(", ");
             return Err(CommandError::new(format!(
                 "the machines were made for the cluster at {then}, and this is the one at {now}"
             ))

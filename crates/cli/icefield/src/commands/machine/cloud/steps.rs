@@ -184,7 +184,8 @@ impl<'a> Steps<'a> {
         new: &[&MachineAddress],
         made: &mut Vec<MachineAddress>,
     ) -> Result<(), CommandError> {
-        let (Project { layout, terraform, folder, .. }, name) = (self.project, &one.state.name);
+        let Project { layout, terraform, folder, .. } = self.project;
+        let name = &one.state.name;
         if one.plan.is_empty() {
             return Ok(());
         }
@@ -235,7 +236,8 @@ impl<'a> Steps<'a> {
 
     /// Writes the user data for Terraform, and notes the host keys.
     fn write_seeds(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
-        let (folder, mut hosts) = (&self.project.folder, BTreeMap::new());
+        let folder = &self.project.folder;
+        let mut hosts = BTreeMap::new();
         for seed in self.clusters.seeds(machines, self.arguments.timeout)? {
             let seed = Seed { authorized_keys: self.keys.to_vec(), ..seed };
             let (Some(node), Some(key)) = (&seed.node, &seed.host_key) else { continue };

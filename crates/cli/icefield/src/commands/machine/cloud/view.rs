@@ -67,7 +67,8 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &Standings
             _ if all.iter().any(serves) => "; drained first",
             _ => "",
         };
-        let (which, number) = (names(all.iter().map(|machine| &machine.node)), count(all.len() as u64, "machine"));
+        let which = names(all.iter().map(|machine| &machine.node));
+        let number = count(all.len() as u64, "machine");
         let _ = writeln!(text, "{} {which}: {number}{kind}{}{care}", sign(action), effect(action, arguments));
     }
     if !survey.deferred.is_empty() {

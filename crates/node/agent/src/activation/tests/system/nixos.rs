@@ -31,7 +31,9 @@ async fn a_changed_inhibitor_needs_a_reboot() {
 fn expire_timer(host: &FakeHost) {
     let tick = || {
         let mut script = Command::new("sh");
-        script.args(["-c", include_str!("../../../../../../../nix/rollback.sh"), "rollback.sh"]).envs(&host.environment);
+        script
+            .args(["-c", include_str!("../../../../../../../nix/rollback.sh"), "rollback.sh"])
+            .envs(&host.environment);
         script.args(["data", "profiles/system", "run", "bin/reboot"].map(|name| host.path(name)));
         assert!(script.status().unwrap().success());
     };
