@@ -62,7 +62,11 @@ impl NomadModel {
         let is_huge = job["TaskGroups"][0]["Tasks"][0]["Resources"]["MemoryMB"].as_u64() > Some(8192);
         let failed = is_huge.then(|| json!({ "web": { "DimensionExhausted": { "memory": 3 } } }));
         let plan = json!({ "JobModifyIndex": self.index_of(text(&job["ID"])), "Diff": { "Type": kind }, "FailedTGAllocs": failed });
-        live.filter(|_| self.has_rival).into_iter().for_each(|live| self.register(live));
+        if self.has_rival
+            && let Some(live) = live
+        {
+            self.register(live);
+        }
         plan
     }
 

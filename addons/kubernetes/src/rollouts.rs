@@ -52,9 +52,12 @@ pub async fn read(api: &Kubernetes, scope: &Scope) -> Result<Vec<Rollout>, ApiEr
         objects.extend(listed.into_iter().map(|object| (object.id(), object)));
     }
     let rollouts = objects.iter().filter(|(id, _)| id.kind != "Service").filter_map(|(id, live)| {
-        let record = Record::of(live).filter(|_| live.text("/metadata/deletionTimestamp").is_empty())?;
+        let record = Record::of(live)?;
+        if !live.text("/metadata/deletionTimestamp").is_empty() {
+            return None;
+        }
         let beside = |kind, name: &str| {
-            objects.get(&ObjectId::new(kind, &id.namespace, name)).filter(|_| id.kind == "Deployment")
+            if id.kind == "Deployment" { objects.get(&ObjectId::new(kind, &id.namespace, name)) } else { None }
         };
         let next = beside("Deployment", &format!("{}-{}", id.name, keys::NEXT));
         let next =
@@ -145,7 +148,9 @@ impl Rollout {
             api.apply(&record.main(Some(&self.live))).await?;
         }
         // The Service comes before the pods on trial, which must get no requests before their time.
-        if let Some(service) = self.service.as_ref().filter(|_| self.pin() != record.pin.as_deref()) {
+        if let Some(service) = self.service.as_ref()
+            && self.pin() != record.pin.as_deref()
+        {
             let version = service.text("/metadata/resourceVersion");
             let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "selector": { keys::REVISION: record.pin } } });
             api.patch(&service.id(), &patch).await?;

@@ -56,7 +56,7 @@ async fn plan_job<'a>(
         if lines.is_empty() { vec!["no node is eligible".into()] } else { lines }
     });
     // A daemon's constraints are meant to exclude nodes.
-    let obstacles = obstacles.filter(|_| declared.job.r#type != "system").collect();
+    let obstacles = if declared.job.r#type == "system" { Vec::new() } else { obstacles.collect() };
     let check_index = (plan["Diff"]["Type"] != "None").then(|| plan["JobModifyIndex"].as_u64().unwrap_or(0));
     Ok(PlannedJob { declared, check_index, is_new: live.is_null(), obstacles })
 }

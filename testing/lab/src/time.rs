@@ -123,7 +123,10 @@ fn serve(socket: &UdpSocket, faults: &Weak<Mutex<ServerFaults>>) {
     const FROM_1900_TO_1970: u64 = 2_208_988_800;
     while let Some(faults) = faults.upgrade().map(|faults| *faults.lock()) {
         let mut request = [0; 48];
-        let Some((_, client)) = socket.recv_from(&mut request).ok().filter(|_| !faults.silent) else { continue };
+        let Some((_, client)) = socket.recv_from(&mut request).ok() else { continue };
+        if faults.silent {
+            continue;
+        }
         sleep(Duration::from_secs_f64(faults.delays[0]));
         let nanos = (now() + Duration::from_secs(FROM_1900_TO_1970))
             .as_nanos()

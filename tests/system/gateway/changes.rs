@@ -25,8 +25,11 @@ fn visit(gateway: &Entrance, stop: &AtomicBool) -> std::io::Result<usize> {
             let mut head = String::new();
             while stream.read_line(&mut head)? > 2 {}
             let length = head.split("content-length: ").nth(1).and_then(|rest| rest.lines().next()?.parse().ok());
-            let Some(length) = length.filter(|_| head.starts_with("HTTP/1.1 200")) else {
-                return Err(std::io::Error::other(format!("request {count} got {head:?}")));
+            let length = match length {
+                Some(length) if head.starts_with("HTTP/1.1 200") => length,
+                _ => {
+                    return Err(std::io::Error::other(format!("request {count} got {head:?}")));
+                }
             };
             stream.read_exact(&mut vec![0; length])?;
             count += 1;

@@ -45,7 +45,10 @@ pub(crate) async fn explain(
     };
     explained.retain(|(_, explanation)| index.is_none_or(|index| explanation.replica.index == index));
     explained.retain(|(pod, _)| named.is_empty() || is_named(pod));
-    let service: &ServiceName = &group.parse().ok().filter(|_| !named.is_empty()).unwrap_or_else(|| service.clone());
+    let service: &ServiceName = &match group.parse() {
+        Ok(group) if !named.is_empty() => group,
+        _ => service.clone(),
+    };
     let mut pods = Table::new(["REPLICA", "POD"]);
     let replicas = explained.into_iter().map(|(pod, mut explanation)| {
         explanation.replica.service = service.clone();

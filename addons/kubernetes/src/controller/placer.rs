@@ -42,7 +42,9 @@ impl Bridge {
         loop {
             let _ = tokio::time::timeout(Duration::from_secs(1), self.cache.gated.notified()).await;
             tokio::time::sleep(BATCH * (1 << failures.min(6))).await;
-            if let Some(snapshot) = self.cache.snapshot().filter(|_| self.election.leads()) {
+            if let Some(snapshot) = self.cache.snapshot()
+                && self.election.leads()
+            {
                 let replaced = self.replace_refused(&snapshot, &mut timers).await;
                 let result = self.round(snapshot, &mut timers).await.and(replaced);
                 failures = result.map_or_else(|error| self.report(&error, failures), |()| 0);

@@ -77,7 +77,9 @@ pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, bridge:
 /// Admits every pod, with a gate if the bridge can place it.
 async fn review(State(bridge): State<Arc<Bridge>>, Json(review): Json<Object>) -> Json<Value> {
     let mut response = json!({ "uid": review.text("/request/uid"), "allowed": true });
-    if let Some(patch) = gate(&review.0["request"]["object"]).filter(|_| bridge.election.is_led()) {
+    if let Some(patch) = gate(&review.0["request"]["object"])
+        && bridge.election.is_led()
+    {
         response["patchType"] = "JSONPatch".into();
         response["patch"] = BASE64.encode(patch.to_string().as_bytes()).into();
         bridge.metrics.gated.inc();

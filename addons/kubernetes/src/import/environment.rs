@@ -127,7 +127,9 @@ impl WorkloadReader<'_, '_> {
     pub(super) fn value(&mut self, text: &str, variable: &str, known: &KnownVariables, is_argument: bool) -> String {
         let mut result = String::new();
         let mut rest = text;
-        while let Some((before, after)) = rest.split_once('$').filter(|_| result.len() < LONGEST_VALUE) {
+        while let Some((before, after)) = rest.split_once('$')
+            && result.len() < LONGEST_VALUE
+        {
             result += &self.with_hosts(before, variable);
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
             let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {

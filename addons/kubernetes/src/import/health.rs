@@ -101,7 +101,7 @@ impl WorkloadReader<'_, '_> {
                 percent.parse::<u32>().ok().map(|percent| percent.saturating_mul(replicas).div_ceil(100))
             };
             // A running cluster shows the default, which nobody has chosen.
-            text.strip_suffix('%').map_or_else(|| text.parse().ok(), share).filter(|_| text != "25%")
+            if text != "25%" { text.strip_suffix('%').map_or_else(|| text.parse().ok(), share) } else { None }
         };
         let mut arguments = SourceList::default();
         let is_at_once = spec.at("strategy.type").as_text() == "Recreate";
@@ -129,7 +129,9 @@ impl WorkloadReader<'_, '_> {
         };
         let port =
             self.workload.exposure.ports.iter().find(|own| Some(own.inner.to_string().as_str()) == annotation("port"));
-        if let Some(port) = port.filter(|_| annotation("scrape") == Some("true")) {
+        if let Some(port) = port
+            && annotation("scrape") == Some("true")
+        {
             rest.set(
                 "metrics",
                 format!("http({}, port = {})", quote(annotation("path").unwrap_or("/metrics")), quote(&port.name)),

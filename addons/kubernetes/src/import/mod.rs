@@ -183,7 +183,10 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
     // Objects without a namespace go where they are applied, which is that of the others if there is only one.
     let named: BTreeSet<String> =
         manifests.iter().map(|own| own.namespace.clone()).filter(|name| !name.is_empty()).collect();
-    let usual = named.first().filter(|_| named.len() == 1).map_or("default", String::as_str);
+    let usual = match named.first() {
+        Some(only) if named.len() == 1 => only.as_str(),
+        _ => "default",
+    };
     manifests.iter_mut().filter(|own| own.namespace.is_empty()).for_each(|own| usual.clone_into(&mut own.namespace));
     Ok(manifests)
 }
@@ -309,16 +312,19 @@ impl<'a> Project<'a> {
     }
 
     fn named_secret(&self, shared: &mut SharedParts, namespace: Option<&str>, name: &str, origin: &str) -> String {
-        let option = namespace
-            .filter(|_| self.has_namespaces)
-            .map(|namespace| format!(" --namespace {}", valid_name(namespace)));
+        let option = if self.has_namespaces {
+            namespace.map(|namespace| format!(" --namespace {}", valid_name(namespace)))
+        } else {
+            None
+        };
         shared.secrets.insert(format!("run `icefield secret set {name}{}` with {origin}", option.unwrap_or_default()));
         format!("secret({})", quote(name))
     }
 
     fn namespaces(&self) -> String {
         let names: BTreeSet<&str> = self.workloads.iter().map(|own| own.manifest.namespace.as_str()).collect();
-        let calls = names.into_iter().filter(|_| self.has_namespaces).map(|name| {
+        let names = if self.has_namespaces { names } else { Default::default() };
+        let calls = names.into_iter().map(|name| {
             let mut arguments = SourceList(vec![quote(&valid_name(name))]);
             let quota =
                 self.all("ResourceQuota").find(|quota| quota.namespace == name).map(|quota| quota.yaml.at("spec.hard"));

@@ -46,7 +46,7 @@ impl<'a> Exposure<'a> {
                 && matches(own.yaml.at("spec.selector"), template.at("metadata.labels"))
         };
         let mut services: Vec<_> =
-            manifests.iter().filter(|_| !workload.kind.ends_with("Job")).filter(selects).collect();
+            if workload.kind.ends_with("Job") { Vec::new() } else { manifests.iter().filter(selects).collect() };
         services.sort_by_key(|own| {
             (own.yaml.at("spec.clusterIP").as_text() == "None", own.name != workload.name, own.name.len())
         });
@@ -63,7 +63,8 @@ impl<'a> Exposure<'a> {
         let is_on_host = template.at("spec.hostNetwork").as_text() == "true";
         for port in declared {
             let inner = port_number(port.at("containerPort"));
-            exposure.add([port, port], inner, port_number(port.at("hostPort")).or(inner.filter(|_| is_on_host)));
+            let on_host = if is_on_host { inner } else { None };
+            exposure.add([port, port], inner, port_number(port.at("hostPort")).or(on_host));
         }
         exposure
     }
@@ -105,7 +106,7 @@ impl Project<'_> {
             |service: &&Manifest| ["LoadBalancer", "NodePort"].contains(&service.yaml.at("spec.type").as_text());
         let is_needed =
             workload.exposure.services.iter().any(is_public) || !self.is_routed(workload) || self.is_called(workload);
-        port.outer.filter(|_| is_needed)
+        if is_needed { port.outer } else { None }
     }
 
     /// Says how many nodes the fixed ports need.

@@ -112,7 +112,11 @@ impl WorkloadReader<'_, '_> {
         let own = self.workload.template.at("metadata.labels");
         let mut spread = Vec::<(&str, String)>::new();
         for rule in self.pod.at("topologySpreadConstraints").as_list() {
-            let skew = number(rule.at("maxSkew")).filter(|_| rule.at("whenUnsatisfiable").as_text() == "DoNotSchedule");
+            let skew = if rule.at("whenUnsatisfiable").as_text() == "DoNotSchedule" {
+                number(rule.at("maxSkew"))
+            } else {
+                None
+            };
             spread.push((
                 label(rule.at("topologyKey").as_text()),
                 skew.map(|skew| format!(", max_skew = {skew}")).unwrap_or_default(),

@@ -97,7 +97,10 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         let grace =
             number(self.pod.at("terminationGracePeriodSeconds")).filter(|seconds| *seconds != 30 && *seconds > 0);
         // Kubernetes counts the sleep of `preStop` as part of the grace period; `stop_grace` begins after it.
-        let drain = self.drain_seconds().filter(|_| !self.is_job()).unwrap_or(0);
+        let drain = match self.drain_seconds() {
+            Some(seconds) if !self.is_job() => seconds,
+            _ => 0,
+        };
         grace.into_iter().for_each(|seconds| rest.set("stop_grace", time(seconds.saturating_sub(drain).max(1))));
         self.report_the_rest();
         call.set("run", enclose("container(", &run.0, ")"));

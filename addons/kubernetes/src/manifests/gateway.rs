@@ -61,7 +61,7 @@ impl Compiler<'_> {
         let spec = json!({ "gatewayClassName": class, "listeners": listeners });
         self.emit(Object::custom(GATEWAY_API, "Gateway", &self.meta_of(name, ""), spec));
 
-        let https = ports.get(Gateway::HTTPS).and_then(|port| port.number()).filter(|_| tls.is_some());
+        let https = if tls.is_some() { ports.get(Gateway::HTTPS).and_then(|port| port.number()) } else { None };
         let mut parents: Vec<Value> = https.iter().map(|_| parent(name, Gateway::HTTPS)).collect();
         match https {
             _ if !ports.contains_key(Gateway::HTTP) => {}

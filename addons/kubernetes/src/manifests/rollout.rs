@@ -150,7 +150,7 @@ impl Record {
         if let Some(before) =
             before.as_ref().filter(|before| revision_of(&before.target) == revision_of(&target) && !is_due(before))
         {
-            let pin = before.pin.clone().filter(|_| before.phase != Phase::Done || policy.switches());
+            let pin = if before.phase != Phase::Done || policy.switches() { before.pin.clone() } else { None };
             return Self { target, policy, pin, ..before.clone() };
         }
         let is_first =
@@ -169,7 +169,8 @@ impl Record {
         let good = before.and_then(|before| {
             if before.phase == Phase::Done && !before.is_untried { Some(before.target) } else { before.good }
         });
-        let pin = good.as_ref().filter(|_| was_steady && policy.switches()).map(|good| revision_of(good).to_owned());
+        let pin =
+            if was_steady && policy.switches() { good.as_ref().map(|good| revision_of(good).to_owned()) } else { None };
         let pin = earlier.as_ref().map_or(pin, |earlier| earlier.pin.clone());
         let good = good.filter(|good| revision_of(good) != revision_of(&target));
         // Without a good revision, there is nothing that could run meanwhile.
@@ -262,7 +263,9 @@ impl Record {
             },
             Phase::Rolling | Phase::Failed if main.revision == target && main.is_complete() => {
                 self.trial = None;
-                self.pin = self.pin.take().filter(|_| self.policy.switches());
+                if !self.policy.switches() {
+                    self.pin = None;
+                }
                 if is_tidy {
                     self.reason.clear();
                     self.is_untried = self.policy.is_off();
@@ -281,9 +284,12 @@ impl Record {
     }
 
     fn begin(&mut self, main: &ReplicaCounts, is_late: bool, now: i64) {
-        let Some(good) = self.good.as_ref().filter(|_| main.desired > 0) else {
-            self.pin = None;
-            return self.enter(Phase::Rolling, now);
+        let good = match self.good.as_ref() {
+            Some(good) if main.desired > 0 => good,
+            _ => {
+                self.pin = None;
+                return self.enter(Phase::Rolling, now);
+            }
         };
         self.trial = match self.policy.update.kind {
             Strategy::Rolling => {
@@ -334,7 +340,7 @@ impl Record {
         let Some(good) = &self.good else { return false };
         if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {
             if self.earlier.is_none() {
-                self.pin = self.pin.as_ref().filter(|_| !self.runs_target()).map(|_| revision_of(good).to_owned());
+                self.pin = (self.pin.is_some() && !self.runs_target()).then(|| revision_of(good).to_owned());
             }
             self.trial = None;
             self.reason = reason.to_owned();

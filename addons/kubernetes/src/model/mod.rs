@@ -144,9 +144,11 @@ impl Surroundings<'_> {
         let is_tolerated = |taint: &Taint| !is_free || constraints.tolerations.iter().any(|own| tolerates(own, taint));
         rules.tolerate =
             self.taints.iter().filter(|(_, taint)| is_tolerated(taint)).map(|(name, _)| name.clone()).collect();
-        for term in constraints.far.iter().filter(|_| !pod.is_terminating) {
-            let others = self.services(term).into_iter().filter(|service| *service != own);
-            rules.keep_from.extend(others.map(|service| Affinity { service, label: term.label.clone() }));
+        if !pod.is_terminating {
+            for term in constraints.far.iter() {
+                let others = self.services(term).into_iter().filter(|service| *service != own);
+                rules.keep_from.extend(others.map(|service| Affinity { service, label: term.label.clone() }));
+            }
         }
         if is_free {
             // Being near any one of the selected pods is enough.
@@ -199,7 +201,11 @@ impl Surroundings<'_> {
             });
             let demand = &mut classes[position].1;
             demand.indexes.push(index);
-            demand.ties.extend(pod.place().filter(|_| !is_free(pod)).map(|node| (index, engine_name(node))));
+            if let Some(node) = pod.place()
+                && !is_free(pod)
+            {
+                demand.ties.insert(index, engine_name(node));
+            }
         }
         classes.into_iter().map(|(_, demand)| demand).collect()
     }
@@ -360,7 +366,10 @@ impl Snapshot {
             let (ChangeKind::Move { to, .. }, pod) = (change.kind, &pods[&change.replica]) else { return None };
             let failing = self.nodes.iter().find(|node| node.is_failing && pod.node.as_ref() == Some(&node.name));
             let reason = failing.map_or(change.reason, |node| format!("{} is likely to fail", node.name));
-            Some(Move { pod: Arc::clone(pod), to: nodes.get(&to.node)?.clone(), reason }).filter(|_| is_free(pod))
+            if !is_free(pod) {
+                return None;
+            }
+            Some(Move { pod: Arc::clone(pod), to: nodes.get(&to.node)?.clone(), reason })
         });
         let moves = moves.collect();
         (improvement, moves)

@@ -127,7 +127,7 @@ impl PodFacts {
 
     /// Returns the node that it takes room on.
     pub(crate) fn place(&self) -> Option<&str> {
-        self.node.as_deref().or(self.chosen.as_deref().filter(|_| !self.is_gated))
+        if self.is_gated { self.node.as_deref() } else { self.node.as_deref().or(self.chosen.as_deref()) }
     }
 
     /// True if the engine spreads it together with `other`. Pods that are about to be replaced must not decide the spread of

@@ -117,7 +117,10 @@ impl Fitting<'_> {
                         continue;
                     }
                 };
-                let Some(label) = within.filter(|_| !self.is_demanded) else { return Ok(Some((shape, nodes))) };
+                let Some(label) = within else { return Ok(Some((shape, nodes))) };
+                if self.is_demanded {
+                    return Ok(Some((shape, nodes)));
+                }
                 // On a single node, no checkpoint would outlive it.
                 let first = self
                     .nodes

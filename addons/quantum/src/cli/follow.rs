@@ -104,7 +104,9 @@ pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
         let session = client.session(run, ReplicaIndex::new(0), &beside_replica("stage")).await.ok()?;
         let mut chunks = session.read("output").await.ok()?;
         let mut json = Vec::new();
-        while let Some(chunk) = chunks.next().await.filter(|_| json.len() < 1024) {
+        while let Some(chunk) = chunks.next().await
+            && json.len() < 1024
+        {
             json.extend_from_slice(&chunk.ok()?);
         }
         serde_json::from_slice(&json).ok()

@@ -56,11 +56,13 @@ pub(super) fn progress(state: &RunState, waiting: Option<&str>) -> String {
     let mut parts = Vec::new();
     if let RunState::Running(Progress { done, seconds_left, saved, resumed, checkpoint_failed }) = state {
         parts.push(percent(*done));
-        parts.extend(
-            seconds_left.filter(|_| waiting.is_none() && *done < 1.0).map(|left| format!("about {} left", span(left))),
-        );
+        if waiting.is_none() && *done < 1.0 {
+            parts.extend(seconds_left.map(|left| format!("about {} left", span(left))));
+        }
         parts.extend(resumed.map(|share| format!("went on from {}", percent(share))));
-        parts.extend(saved.filter(|_| saved != resumed).map(|share| format!("checkpoint at {}", percent(share))));
+        if saved != resumed {
+            parts.extend(saved.map(|share| format!("checkpoint at {}", percent(share))));
+        }
         parts.extend(checkpoint_failed.then(|| "the last checkpoint could not be written".to_owned()));
     }
     parts.extend(waiting.or(parts.is_empty().then_some("starting")).map(str::to_owned));

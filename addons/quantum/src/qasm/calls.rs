@@ -151,7 +151,7 @@ impl Lowering<'_> {
                     .error(format!("`{}` is extern, and a simulation has nothing outside of it to call", name.text))
                     .hint("define it with `def`"));
             };
-            let call = group(rest, at + 1, "(").filter(|_| at == 0 || !rest[at - 1].is("@"));
+            let call = if at == 0 || !rest[at - 1].is("@") { group(rest, at + 1, "(") } else { None };
             let (inside, end) =
                 call.ok_or_else(|| name.error(format!("`{}` is a subroutine, not a gate", name.text)))?;
             let value = self.call(name, &subroutine, &items(inside), None, scope)?;

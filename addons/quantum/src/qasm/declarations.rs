@@ -123,7 +123,10 @@ impl Lowering<'_> {
         if let Some(value) = declaration.value.as_ref().filter(|value| !keeps(value)) {
             declaration.value = Some(self.rewrite(value, scope)?);
         }
-        if let Some(operands) = declaration.value.as_ref().filter(|_| scope.depth > 0 && declaration.kind.is("let")) {
+        if let Some(operands) = declaration.value.as_ref()
+            && scope.depth > 0
+            && declaration.kind.is("let")
+        {
             self.alias(&declaration.name, operands, scope);
             return Ok(());
         }
@@ -132,7 +135,8 @@ impl Lowering<'_> {
         }
         let mut symbol = declaration.symbol();
         // The library measures only into bits. It reads them as an unsigned integer.
-        if let Some(width) = declaration.size.clone().filter(|_| self.measured.contains(&declaration.name.text))
+        if let Some(width) = declaration.size.clone()
+            && self.measured.contains(&declaration.name.text)
             && declaration.kind.is_any(&["angle", "uint"])
         {
             symbol = if declaration.kind.is("angle") { Symbol::Angle(width) } else { Symbol::Bits(width) };

@@ -17,7 +17,11 @@ pub(super) fn missing_definitions(statements: &[Statement]) -> Vec<Token> {
     let mut first_uses: [Option<&Token>; DEFINITIONS.len()] = Default::default();
     let mut defined = BTreeSet::new();
     Statement::walk(statements, &mut |tokens| {
-        defined.extend(tokens.get(1).filter(|_| tokens[0].is_any(&["gate", "def"])).map(|name| &*name.text));
+        if let Some(name) = tokens.get(1)
+            && tokens[0].is_any(&["gate", "def"])
+        {
+            defined.insert(&*name.text);
+        }
         for ((name, _), first_use) in DEFINITIONS.iter().zip(&mut first_uses) {
             let applies = |at: &usize| tokens[*at].is(name) && (*at == 0 || tokens[at - 1].is("@"));
             *first_use = first_use.or_else(|| (0..tokens.len()).find(applies).map(|at| &tokens[at]));

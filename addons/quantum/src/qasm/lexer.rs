@@ -138,7 +138,10 @@ pub(super) fn after_group(tokens: &[Token], open: usize) -> Option<usize> {
 
 /// Returns the content of the brackets that open with `bracket` at `open`, and the index after them.
 pub(super) fn group<'a>(tokens: &'a [Token], open: usize, bracket: &str) -> Option<(&'a [Token], usize)> {
-    let end = after_group(tokens, open).filter(|_| tokens[open].is(bracket))?;
+    let end = after_group(tokens, open)?;
+    if !tokens[open].is(bracket) {
+        return None;
+    }
     Some((&tokens[open + 1..end - 1], end))
 }
 

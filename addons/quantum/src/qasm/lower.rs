@@ -209,10 +209,10 @@ impl Lowering<'_> {
     pub(super) fn with_values(&self, tokens: &[Token], own: &BTreeSet<Rc<str>>) -> Result<Vec<Token>, QasmError> {
         let mut result = Vec::new();
         for (at, token) in tokens.iter().enumerate() {
-            match self.values.get(&token.text).filter(|_| !own.contains(&token.text) && !is_gate_name(tokens, at)) {
-                Some(value) => result
+            match self.values.get(&token.text) {
+                Some(value) if !own.contains(&token.text) && !is_gate_name(tokens, at) => result
                     .extend(token.quote(" §", &[value]).into_iter().map(|part| Token { at: token.at.clone(), ..part })),
-                None => result.push(token.clone()),
+                _ => result.push(token.clone()),
             }
             if self.work + result.len() > MAX_TOKENS {
                 return Err(token.error("the program is too long once its constants are filled in"));

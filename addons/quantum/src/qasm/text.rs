@@ -95,7 +95,7 @@ impl Lowered {
                 None => self.evaluate_width(&written)?,
             };
             widths.insert(written, width);
-            let name = register.name.clone().filter(|_| register.is_output || !has_outputs);
+            let name = if register.is_output || !has_outputs { register.name.clone() } else { None };
             results.extend(name.map(|name| Register { name, offset, width }));
             offset += width;
         }

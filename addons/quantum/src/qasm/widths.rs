@@ -27,7 +27,9 @@ impl Lowering<'_> {
             if tokens[start].is("~") {
                 add(start, end, &cast);
             }
-            while let Some(shift) = shift_at(&tokens, end).filter(|_| begins_left_operand(&tokens, start)) {
+            while let Some(shift) = shift_at(&tokens, end)
+                && begins_left_operand(&tokens, start)
+            {
                 end += 2;
                 while tokens.get(end).is_some_and(|token| !token.is_any(&LOOSER)) {
                     end = after_group(&tokens, end).unwrap_or(end + 1);

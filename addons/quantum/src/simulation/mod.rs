@@ -133,7 +133,8 @@ fn run_steps(
         let speed = (progress.done - work.share(first)) / start.elapsed().as_secs_f64();
         progress.seconds_left = Some((1.0 - progress.done) / speed).filter(|left| left.is_finite());
         // The replicas' clocks differ, so they vote.
-        if let Some(checkpoints) = checkpoints.as_ref().filter(|_| step + 1 < work.steps())
+        if let Some(checkpoints) = checkpoints.as_ref()
+            && step + 1 < work.steps()
             && links.all(last_saved.elapsed() >= settings.checkpoint)?
         {
             let is_saved = checkpoints.save(step + 1, |file| work.save(file))?;

@@ -200,12 +200,9 @@ impl BuildArguments {
             self.nix.config().store_folder()
         );
         let mut readable = Vec::new();
-        let mut local = |text: &Path| match std::fs::canonicalize(text)
-            .ok()
-            .filter(|_| text.is_absolute() || text.starts_with("."))
-        {
-            Some(path) => readable.push_mut(path).clone(),
-            None => text.to_owned(),
+        let mut local = |text: &Path| match std::fs::canonicalize(text) {
+            Ok(path) if text.is_absolute() || text.starts_with(".") => readable.push_mut(path).clone(),
+            _ => text.to_owned(),
         };
         let nix = NixArguments { nix: local(self.nix.nix.as_ref()).into(), nix_store: Some(store) };
         let nixpkgs = self.nixpkgs.as_ref().map(|nixpkgs| local(nixpkgs.as_ref()).display().to_string());

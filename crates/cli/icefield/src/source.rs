@@ -61,7 +61,9 @@ impl Source {
         };
         let metadata = fs::metadata(given).map_err(|error| missing(given, &error))?;
         let path = if metadata.is_dir() { given.join(ROOT_FILE) } else { given.clone() };
-        if let Some(compose) = find_compose_file(given).filter(|_| !metadata.is_dir() || !path.exists()) {
+        if let Some(compose) = find_compose_file(given)
+            && (!metadata.is_dir() || !path.exists())
+        {
             let out = compose.with_file_name(ROOT_FILE);
             return Err(CommandError::new(format!("{} is no declaration", compose.display())).hint(format!(
                 "icefield import {} --out {}",

@@ -42,7 +42,8 @@ pub fn extract_files(file: File, to: &Path, most: u64) -> io::Result<()> {
         let within = |path: &Path| below(to, path).ok_or_else(|| refuse("leads out of it"));
         let path = within(&name)?;
         let target = Path::new(OsStr::from_bytes(&item.link));
-        fs::create_dir_all(path.parent().filter(|_| path != to).unwrap_or(to))?;
+        let directory = if path == to { to } else { path.parent().unwrap_or(to) };
+        fs::create_dir_all(directory)?;
         match item.content.header().entry_type() {
             EntryType::Regular => io::copy(&mut item.content, &mut File::create(path)?).map(drop)?,
             EntryType::Symlink => links.push((within(&name.with_file_name(target))?, path)),

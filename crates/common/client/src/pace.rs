@@ -62,7 +62,10 @@ impl Pace {
     /// then attempts cost nothing.
     pub fn failed(&mut self, is_busy: bool) -> Duration {
         self.busy = if is_busy { (self.busy + 1).min(16) } else { 0 };
-        let longest = self.lease.filter(|_| self.is_small).map_or(Self::LONGEST, |lease| lease / 4);
+        let longest = match self.lease {
+            Some(lease) if self.is_small => lease / 4,
+            _ => Self::LONGEST,
+        };
         let first = Self::FIRST.max(self.lease.unwrap_or_default() / 8);
         jitter((first * (1 << self.busy.saturating_sub(1))).min(longest))
     }

@@ -145,7 +145,7 @@ impl EndpointTable {
         };
         let is_known = watch.directory == Some(self.directory);
         let earlier = self.earlier.iter().find(|(revision, _)| watch.directory == Some(*revision));
-        let name_changes = earlier.filter(|_| !is_known).map(|(_, changes)| changes.clone());
+        let name_changes = if is_known { None } else { earlier.map(|(_, changes)| changes.clone()) };
         let names = (!is_known && name_changes.is_none()).then(|| Arc::clone(&self.encoded_names));
         let without_names = EndpointNews {
             cluster: self.cluster.clone(),

@@ -130,10 +130,14 @@ impl ServiceHistory {
         // Otherwise a misspelt histogram would look like a service without a fault.
         let is_blind =
             requests.is_none() && observed > 0.0 && (service.deadline.is_some() || !service.objectives.is_empty());
-        let problem = service.metrics.as_ref().filter(|_| is_blind).map(|metrics| {
-            let histograms = metrics.request_metrics().join(" or ");
-            format!("no request of {name} is counted yet: its metrics have no histogram {histograms}").into()
-        });
+        let problem = if is_blind {
+            service.metrics.as_ref().map(|metrics| {
+                let histograms = metrics.request_metrics().join(" or ");
+                format!("no request of {name} is counted yet: its metrics have no histogram {histograms}").into()
+            })
+        } else {
+            None
+        };
         let [in_time, unknowable] = match service.deadline {
             Some(deadline) if service.deadline_from.is_some() => {
                 crate::deadline::columns(deadline).map(|column| self.share_of_requests(&column, None, seconds))

@@ -197,9 +197,11 @@ impl Recorder {
             }
             rows.insert(Subject::Service(&service.name).key(), own);
             let is_kept = fits(2 * tally.replicas.len());
-            for (index, (cpu, memory)) in tally.replicas.into_iter().filter(|_| is_kept) {
-                let values = row([(&format!("{index}_cpu"), cpu), (&format!("{index}_memory"), Some(memory))]);
-                rows.entry(Subject::Replica(&service.name, index).key()).or_default().extend(values);
+            if is_kept {
+                for (index, (cpu, memory)) in tally.replicas {
+                    let values = row([(&format!("{index}_cpu"), cpu), (&format!("{index}_memory"), Some(memory))]);
+                    rows.entry(Subject::Replica(&service.name, index).key()).or_default().extend(values);
+                }
             }
         }
         for (node, NodeLoad { cpu, memory, disk, path }) in &self.nodes {

@@ -61,9 +61,12 @@ enum NextStep {
 impl NextStep {
     fn of(metrics: &openraft::RaftMetrics<TypeConfig>, may_lead: impl Fn(&Member) -> bool) -> Self {
         let membership = metrics.membership_config.membership();
-        let Some(replication) = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader) else {
+        let Some(replication) = metrics.replication.as_ref() else {
             return Self::Settled;
         };
+        if metrics.state != ServerState::Leader {
+            return Self::Settled;
+        }
         // Only one change is made at a time. If one is in progress, its new voters are the last set in the list.
         if let [_, .., new] = membership.get_joint_config().as_slice() {
             return Self::Change(new.clone());

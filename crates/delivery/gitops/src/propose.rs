@@ -246,7 +246,8 @@ impl<'a> Setup<'a> {
     /// Returns the arguments of a service or job that runs a line of the shell.
     fn run(&self, command: &str) -> String {
         // A package is read-only, so libraries are installed into a copy.
-        let copy = ["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."].into_iter().filter(|_| !self.steps.is_empty());
+        let copy: &[&str] = if self.steps.is_empty() { &[] } else { &["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."] };
+        let copy = copy.iter().copied();
         let script =
             copy.chain(self.steps.iter().map(String::as_str)).chain([command]).collect::<Vec<_>>().join(" && ");
         let workdir = if self.steps.is_empty() { "" } else { " process = process(workdir = \".\")," };

@@ -233,7 +233,10 @@ impl Push<'_> {
         let checked: Vec<_> = request.updates.iter().map(|update| self.check(&kept, &objects, update)).collect();
         let good = request.updates.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
         let new: Vec<&CommitId> = good.filter_map(|(update, _)| update.to.as_ref()).collect();
-        if let Some(pack) = staged.zip(shallow).filter(|_| !new.is_empty() && !self.options.dry_run) {
+        if let Some(pack) = staged.zip(shallow)
+            && !new.is_empty()
+            && !self.options.dry_run
+        {
             kept.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
         }
         let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {

@@ -48,7 +48,8 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
         }
         if mode == "120000" {
             // Names that are not UTF-8 could look equal here, and differ on the disk.
-            let target = String::from_utf8(objects.read(id, TARGET)?).ok().filter(|_| !path.contains('\u{fffd}'));
+            let target = String::from_utf8(objects.read(id, TARGET)?);
+            let target = if path.contains('\u{fffd}') { None } else { target.ok() };
             links.insert(path, target.ok_or_else(|| PushError::refused(format!("the link {path} is not UTF-8")))?);
         }
         if links.len() > LINKS {

@@ -149,7 +149,9 @@ impl<'a> Call<'a> {
             if start.elapsed() > self.timeout {
                 return Ok(End::TimedOut);
             }
-            if let Some(confinement) = self.confinement.as_ref().filter(|_| Instant::now() >= next_check) {
+            if let Some(confinement) = self.confinement.as_ref()
+                && Instant::now() >= next_check
+            {
                 next_check = Instant::now() + POLL_INTERVAL;
                 if memory_of(child) > confinement.memory {
                     // Within the grace time it could take gigabytes more.

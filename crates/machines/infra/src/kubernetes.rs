@@ -74,7 +74,11 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const ADVICE: &str = "write a host name or an address with a port, like \"k8s.example.com:6443\"";
         let text = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
-        let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "6443"));
+        let (host, port) = match text.rsplit_once(':') {
+            // The colons within brackets belong to an IPv6 address.
+            Some(parts) if !text.ends_with(']') => parts,
+            _ => (text, "6443"),
+        };
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if bare.is_some() != host.contains(':') || Host::new(bare.unwrap_or(host)).is_err() {
             return Err(ADVICE);

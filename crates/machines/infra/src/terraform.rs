@@ -228,7 +228,8 @@ impl<'a> Layout<'a> {
                 .or(known.map(|known| known.source))
                 .map_or_else(|| format!("hashicorp/{name}"), Into::into)
                 .into();
-            if let Some(version) = version.or(known.filter(|_| source.is_none()).map(|known| known.version)) {
+            let default_version = if source.is_none() { known.map(|known| known.version) } else { None };
+            if let Some(version) = version.or(default_version) {
                 required["version"] = version.into();
             }
             let mut all: Vec<Value> = own.map(|provider| writer.value(&provider.settings.clone().into())).collect();

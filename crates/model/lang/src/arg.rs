@@ -306,7 +306,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         match found.and_then(|(component, _)| pick(component)) {
             Some(picked) => Some(picked),
             None => {
-                let number = self.without_quotes().filter(|_| wanted.ends_with("number"));
+                let number = if wanted.ends_with("number") { self.without_quotes() } else { None };
                 self.mismatch(wanted, number.or_else(|| self.as_call(wanted)))
             }
         }
@@ -339,7 +339,9 @@ impl<'c, 'v> Arg<'c, 'v> {
         if let Some(number) = i64::unpack_value(value).ok().flatten() {
             return Some(Json::from(number));
         }
-        if let Some(number) = number(value).filter(|_| value.get_type() == "float") {
+        if let Some(number) = number(value)
+            && value.get_type() == "float"
+        {
             let number = serde_json::Number::from_f64(number).map(Json::Number);
             return number.or_else(|| self.refuse(format!("{} is not a finite number", self.what()), None));
         }

@@ -181,5 +181,5 @@ fn help(problem: &Problem) -> Option<String> {
     let port = message.strip_prefix("the service has no port ").and_then(quoted).map(str::to_owned);
     let variable = message.strip_prefix("unknown variable $PORT_");
     let port = port.or_else(|| variable.map(|name| name.to_ascii_lowercase().replace('_', "-")));
-    port.filter(|_| !near).map(|port| format!("declare the port: ports = {{{port:?}: dynamic()}}"))
+    if !near { port.map(|port| format!("declare the port: ports = {{{port:?}: dynamic()}}")) } else { None }
 }

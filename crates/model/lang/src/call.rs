@@ -69,6 +69,11 @@ pub(crate) fn invoke<'v>(
 }
 
 impl<'c, 'v> Call<'c, 'v> {
+    /// Returns `value`, or `None` if an argument of this call was invalid or missing.
+    pub(crate) fn if_valid<T>(&self, value: Option<T>) -> Option<T> {
+        if self.broken.is_empty() { value } else { None }
+    }
+
     /// Assigns the arguments to parameters, and reports arguments that match no parameter.
     fn bind(&mut self, args: &Arguments<'v, '_>, heap: Heap<'v>) -> starlark::Result<()> {
         for (at, value) in args.positions(heap)?.enumerate() {
@@ -137,7 +142,9 @@ impl<'c, 'v> Call<'c, 'v> {
     /// Reports the parameter `name` if it has no value. This is for parameters that only some calls need.
     pub(crate) fn require(&mut self, name: &'static str) {
         let parameter = self.doc.parameters.iter().find(|parameter| parameter.name == name);
-        if let Some(parameter) = parameter.filter(|_| !self.has(name)) {
+        if let Some(parameter) = parameter
+            && !self.has(name)
+        {
             self.broken.push(name);
             if !self.has_extra_positional {
                 self.report_missing(parameter);

@@ -59,7 +59,10 @@ pub fn edit(text: &str, change: &Edit) -> Option<String> {
             else {
                 return None;
             };
-            vec![set_argument(call, argument, value).filter(|_| function == "auto")?]
+            if function != "auto" {
+                return None;
+            }
+            vec![set_argument(call, argument, value)?]
         }
     };
     let mut edited = text.to_owned();
@@ -87,7 +90,8 @@ fn calls<'a>(tokens: &'a [Placed], function: &'a str, first: &'a str) -> impl It
 fn service_call<'a>(tokens: &'a [Placed], service: &'a str) -> Option<&'a [Placed]> {
     let mut calls = calls(tokens, "service", service);
     // Services of several namespaces can have one name.
-    calls.next().filter(|_| calls.next().is_none())
+    let first = calls.next()?;
+    calls.next().is_none().then_some(first)
 }
 
 /// Splits the arguments of a call before the one with this name, or else before its closing bracket.

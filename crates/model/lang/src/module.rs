@@ -123,9 +123,9 @@ impl<'a> Modules<'a> {
             Err(error) => {
                 let cut_off = error.without_diagnostic().to_string().contains("new line");
                 let at_end = error.span().is_some_and(|span| range(span.span).end >= source.text.trim_end().len());
-                let diagnostic = match brackets.unclosed.filter(|_| at_end && cut_off) {
-                    Some(bracket) => unclosed(source, bracket),
-                    None => diagnose(self.session, &error),
+                let diagnostic = match brackets.unclosed {
+                    Some(bracket) if at_end && cut_off => unclosed(source, bracket),
+                    _ => diagnose(self.session, &error),
                 };
                 self.session.diagnose(diagnostic);
                 return None;

@@ -68,7 +68,8 @@ impl Report {
         // Unlike a word, a reference is distinctive enough to search the whole file for it. It may be in a variable
         // that is assigned further up.
         let is_distinctive = !matches!(clue, Clue::Word(_));
-        within_component.or_else(|| source.find_only(clue).filter(|_| is_distinctive).map(|found| source.place(found)))
+        within_component
+            .or_else(|| if is_distinctive { source.find_only(clue).map(|found| source.place(found)) } else { None })
     }
 }
 
@@ -134,7 +135,9 @@ impl Reports {
         // The last report for a place mentions those that were dropped there.
         let mut more: HashMap<usize, usize> = HashMap::new();
         for here in self.by_place.values() {
-            if let Some(last) = here.listed.last().filter(|_| here.dropped > 0) {
+            if let Some(last) = here.listed.last()
+                && here.dropped > 0
+            {
                 more.insert(*last, here.dropped);
             }
         }

@@ -51,6 +51,9 @@ pub(crate) fn busy_place(
     let mut session = Session::new(loader, vars, &fraction);
     session.watch = Some(Rc::clone(&watch));
     Modules::new(&session).module(root, None);
-    let last = watch.last.take().filter(|_| session.exhausted.get())?;
+    let last = watch.last.take()?;
+    if !session.exhausted.get() {
+        return None;
+    }
     Some(session.source(last.filename())?.place(range(last.span)))
 }

@@ -31,7 +31,10 @@ impl GatewayReport {
     pub fn since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (&'a ServiceName, RoutedRequests)> {
         self.services.iter().map(|(service, now)| {
             let before = earlier.services.get(service).filter(|before| before.requests <= now.requests);
-            let before = before.filter(|_| earlier.worker == self.worker).copied().unwrap_or_default();
+            let before = match before {
+                Some(before) if earlier.worker == self.worker => *before,
+                _ => Default::default(),
+            };
             let errors = now.errors.saturating_sub(before.errors);
             (service, RoutedRequests { requests: now.requests - before.requests, errors })
         })

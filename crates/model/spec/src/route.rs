@@ -211,7 +211,7 @@ impl Backend {
     /// Returns the name of that entry.
     pub fn port_name<'p, T>(&self, ports: &'p BTreeMap<Name, T>) -> Option<&'p Name> {
         let named = ports.get_key_value(self.port.as_ref().map_or(Gateway::HTTP, Name::as_str)).map(|(name, _)| name);
-        named.or_else(|| ports.keys().next().filter(|_| self.port.is_none() && ports.len() == 1))
+        if self.port.is_none() && ports.len() == 1 { named.or_else(|| ports.keys().next()) } else { named }
     }
 }
 

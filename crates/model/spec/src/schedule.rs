@@ -138,7 +138,10 @@ impl Timetable {
     /// True if one of the days exists in one of the months. For 30 February, the library would search through 3,000 years.
     fn has_days(&self) -> bool {
         let CalendarFields { days, months, .. } = self.fields();
-        let Some(first) = days.iter().min().filter(|_| self.cron.pattern.is_dow_wildcard()) else { return true };
+        let Some(first) = days.iter().min() else { return true };
+        if !self.cron.pattern.is_dow_wildcard() {
+            return true;
+        }
         let mut lengths = (1..).zip(DAYS).filter(|(month, _)| months.is_empty() || months.contains(month));
         lengths.any(|(_, length)| *first <= length)
     }

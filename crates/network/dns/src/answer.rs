@@ -216,7 +216,9 @@ impl Answer<'_> {
         answer.header_mut().set_aa(found.is_some() && !bad_version);
         answer.header_mut().set_ra(self.context.recursive);
         let mut whole = Ok(());
-        if let Some(found) = found.filter(|_| !bad_version) {
+        if let Some(found) = found
+            && !bad_version
+        {
             whole = self.records(name, rtype, found, &mut answer);
         }
         let mut additional = match whole {

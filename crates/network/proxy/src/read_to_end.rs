@@ -44,7 +44,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadToEnd<S> {
         let room = buffer.remaining();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let is_at_end = room > 0 && buffer.remaining() == room;
-        Poll::Ready(self.failure.filter(|_| is_at_end).map_or(Ok(()), |kind| Err(kind.into())))
+        match self.failure {
+            Some(kind) if is_at_end => Poll::Ready(Err(kind.into())),
+            _ => Poll::Ready(Ok(())),
+        }
     }
 }
 

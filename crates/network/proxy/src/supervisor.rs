@@ -69,7 +69,11 @@ pub fn supervise(
     let supervisor = Supervisor {
         arguments,
         listeners: ports.iter().map(|port| port.bind(address)).collect::<io::Result<_>>()?,
-        local_ports: ports.iter().filter(is_web).filter(|_| address.is_some()).cloned().collect(),
+        local_ports: if address.is_some() {
+            ports.iter().filter(is_web).cloned().collect()
+        } else {
+            Default::default()
+        },
         program: OWN_PROGRAM.into(),
         draining: JoinSet::new(),
     };

@@ -128,7 +128,7 @@ fn scheduled(topology: &Topology<'_>, at: usize, path: &Path, place: Option<usiz
     let first = &path.windows[0];
     let link = topology.link(first.port);
     // Programs write their frames in any order, so behind gates each flow needs its own queue. One is for other traffic.
-    let queue = place.filter(|_| link.shaper == Shaper::Gates).unwrap_or(0);
+    let queue = if link.shaper == Shaper::Gates { place.unwrap_or(0) } else { 0 };
     if queue + 1 >= link.queues.into() {
         return Part::Flow(at)
             .refuse(Reason::NoQueue { flow: flows[at].name.clone(), link: topology.ends(first.port) });

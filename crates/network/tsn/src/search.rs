@@ -184,7 +184,10 @@ impl Search<'_> {
             let cost = |port: Egress| 1_000 + 2_000 * self.timelines[port].load / topology.cycle;
             let route = topology.route(flow, |port| (Some(port) != avoided).then(|| cost(port)));
             let route = route.filter(|route| route.len() <= MAX_HOPS)?;
-            let path = Some(Path::new(topology, flow, &route)).filter(|_| !tried.contains(&route))?;
+            let path = Some(Path::new(topology, flow, &route))?;
+            if tried.contains(&route) {
+                return None;
+            }
             tried.push(route);
             self.fit(flow, path)
         });
@@ -203,7 +206,10 @@ impl Search<'_> {
 
     /// Moves a path to the earliest offset at which all its windows are free in all periods.
     fn fit(&mut self, flow: &PeriodicFlow, mut path: Path) -> Option<Path> {
-        let latest = path.latest.filter(|_| path.latency <= flow.deadline.get())?;
+        let latest = path.latest?;
+        if path.latency > flow.deadline.get() {
+            return None;
+        }
         // The number of windows in a row that are free at this offset.
         let mut free = 0;
         for window in path.windows.clone().iter().cycle() {
@@ -238,9 +244,12 @@ impl Search<'_> {
         let period = self.flows[at].every.get();
         let cycle = self.topology.cycle;
         let load = |window: &&Window| self.timelines[window.port].load + cycle / period * window.length;
-        let Some(fullest) = own.iter().max_by_key(load).filter(|_| self.steps <= STEPS) else {
+        let Some(fullest) = own.iter().max_by_key(load) else {
             return blame(at, Reason::TooLarge(name(at)));
         };
+        if self.steps > STEPS {
+            return blame(at, Reason::TooLarge(name(at)));
+        }
         let placed = || {
             paths
                 .iter()

@@ -184,7 +184,10 @@ fn make(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
 ///
 /// Below the service they would keep systemd from starting the next agent: a group that passes controllers on takes no process.
 fn beside_service(own: &Path, instance: &str) -> Option<PathBuf> {
-    let slice = own.parent().filter(|_| own.extension().is_some_and(|kind| kind == "service"))?;
+    let slice = own.parent()?;
+    if own.extension().is_none_or(|kind| kind != "service") {
+        return None;
+    }
     let folder = make(slice, instance).ok()?;
     // It keeps the folders above from being removed with the last replica, which would lose their controllers.
     fs::create_dir_all(folder.join("agent")).ok()?;

@@ -85,7 +85,9 @@ pub fn delegate_to_container(pid: u32, owner: u32) -> io::Result<()> {
 pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     let mut all = groups.to_vec();
     let mut at = 0;
-    while let Some(group) = all.get(at).filter(|_| all.len() < MOST) {
+    while let Some(group) = all.get(at)
+        && all.len() < MOST
+    {
         let entries = fs::read_dir(group).into_iter().flatten().flatten();
         all.extend(entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()));
         at += 1;
@@ -96,7 +98,10 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
 /// Returns the folders with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
 /// agent has none.
 pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
-    let Some(below) = below_own(group).filter(|_| is_version_1(group)) else { return Vec::new() };
+    let Some(below) = below_own(group) else { return Vec::new() };
+    if !is_version_1(group) {
+        return Vec::new();
+    }
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     own_folders(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup"))
         .into_iter()

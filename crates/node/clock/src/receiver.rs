@@ -93,7 +93,7 @@ async fn read(
                     }
                 }
             }
-            doubted_since = doubted_since.filter(|_| sentence == Sentence::Unconfirmed);
+            doubted_since = if sentence == Sentence::Unconfirmed { doubted_since } else { None };
         }
         sleep(PAUSE).await;
     }

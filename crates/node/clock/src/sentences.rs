@@ -62,10 +62,14 @@ impl SentenceReader {
 
     fn judge(&mut self, fix: &RmcData, now: Duration) -> Sentence {
         let has_fix = fix.status_of_fix != RmcStatusOfFix::Invalid && fix.faa_mode.is_none_or(is_from_satellites);
-        let Some((date, time)) = fix.fix_date.zip(fix.fix_time).filter(|_| has_fix) else {
+        let Some((date, time)) = fix.fix_date.zip(fix.fix_time) else {
             self.run.1 = 0;
             return Sentence::NoFix;
         };
+        if !has_fix {
+            self.run.1 = 0;
+            return Sentence::NoFix;
+        }
         // A receiver knows the week only within an era, and takes the era from the date of its firmware.
         let time = PIVOT + (date.and_time(time).and_utc().timestamp_micros() - PIVOT).rem_euclid(ERA);
         // At ten sentences in a second, the offsets of a frozen receiver would agree with each other.

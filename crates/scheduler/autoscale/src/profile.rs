@@ -43,7 +43,10 @@ impl Profile {
             }
         }
         let mut known = sums.iter().filter(|(_, values)| *values > 0).map(|(sum, values)| sum / *values as f32);
-        let mut last = known.next().filter(|_| known.count() * 4 >= sums.len() * 3)?;
+        let mut last = known.next()?;
+        if known.count() * 4 < sums.len() * 3 {
+            return None;
+        }
         let mean = |(sum, values): &(f32, u32)| {
             last = if *values > 0 { sum / *values as f32 } else { last };
             last

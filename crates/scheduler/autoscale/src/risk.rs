@@ -97,10 +97,17 @@ impl Risks {
                 continue;
             }
             score.raise(sign, weight(sign).0, now);
-            for (of_domain, domain) in member.domains().filter(|_| sign == FailureSign::Lost) {
-                // In a large domain, some node is always lost.
-                let by = weight(of_domain).0.min(4.0 / sizes.get(&(of_domain, domain)).unwrap_or(&1.0));
-                self.domains.entry(of_domain).or_default().entry(domain.into()).or_default().raise(of_domain, by, now);
+            if sign == FailureSign::Lost {
+                for (of_domain, domain) in member.domains() {
+                    // In a large domain, some node is always lost.
+                    let by = weight(of_domain).0.min(4.0 / sizes.get(&(of_domain, domain)).unwrap_or(&1.0));
+                    self.domains
+                        .entry(of_domain)
+                        .or_default()
+                        .entry(domain.into())
+                        .or_default()
+                        .raise(of_domain, by, now);
+                }
             }
         }
         let counts = |sign: FailureSign, score: &Score| score.at(sign, now) > 0.01;

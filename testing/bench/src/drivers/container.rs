@@ -144,6 +144,9 @@ fn time_exit(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     kill(pid)?;
     // The next run deletes the record of the end. If that comes first, its decision is an upper bound.
     let known = wait_for("the container's end", Duration::from_millis(1), || replica.ended().or_else(next_run))?;
-    wait_for("the next container", Duration::from_millis(20), || next_run().filter(|_| replica.is_running()))?;
+    wait_for("the next container", Duration::from_millis(20), || {
+        let run = next_run()?;
+        replica.is_running().then_some(run)
+    })?;
     Ok(known.saturating_sub(killed))
 }

@@ -76,14 +76,13 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigur
         std::process::exit(0);
     }
     let is_wanted = |part| only.is_none_or(|only| only == part);
-    let qasmbench = qasmbench.as_deref().filter(|_| is_wanted(QuantumPart::Qasmbench));
+    let qasmbench = if is_wanted(QuantumPart::Qasmbench) { qasmbench.as_deref() } else { None };
     Ok(QuantumFigures {
         speed: is_wanted(QuantumPart::Speed).then(|| speed::compare(python, qubits, *runs)).transpose()?,
-        split: qubits
-            .last()
-            .filter(|_| is_wanted(QuantumPart::Split))
-            .map(|qubits| split::measure(*qubits, *runs))
-            .transpose()?,
+        split: match qubits.last() {
+            Some(qubits) if is_wanted(QuantumPart::Split) => Some(split::measure(*qubits, *runs)?),
+            _ => None,
+        },
         qasmbench: qasmbench.map(|folder| qasmbench::compare(python, folder)).transpose()?,
         cuts: (is_wanted(QuantumPart::Cuts) && !graphs.is_empty())
             .then(|| cuts::measure_cuts(graphs, *cut_runs))

@@ -97,7 +97,10 @@ fn run(task: &Task, size: usize) -> Result<(Outcome, u64), Failure> {
         let own = folder.path().join(rank.to_string());
         fs::create_dir(&own)?;
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["quantum", "--replica"]).arg(own).envs(Gang::ENVIRONMENT.into_iter().filter(|_| size > 1));
+        command.args(["quantum", "--replica"]).arg(own);
+        if size > 1 {
+            command.envs(Gang::ENVIRONMENT);
+        }
         processes.0.push(command.spawn()?);
     }
     if !processes.0[0].wait()?.success() {

@@ -38,14 +38,14 @@ impl Visitor {
         while stream.read_line(&mut head)? > 2 {}
         head.make_ascii_lowercase();
         let length = head.split("content-length: ").nth(1).and_then(|rest| rest.lines().next()?.parse().ok());
-        let length = length.filter(|_| head.starts_with("http/1.1 200"));
+        let length = if head.starts_with("http/1.1 200") { length } else { None };
         stream.read_exact(&mut vec![
             0;
             length.ok_or_else(|| io::Error::other(
                 head.lines().next().unwrap_or("no answer")
             ))?
         ])?;
-        self.stream = Some(stream).filter(|_| !head.contains("connection: close"));
+        self.stream = if head.contains("connection: close") { None } else { Some(stream) };
         Ok(())
     }
 

@@ -54,7 +54,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
     )?;
     let cluster = DevCluster::of(common, folder.path())?;
     let status = cluster.until(all_healthy).await?;
-    let edge = status.nodes.iter().find_map(|node| node.address.as_ref().filter(|_| node.name == "edge"));
+    let edge = status.nodes.iter().find(|node| node.name == "edge").and_then(|node| node.address.as_ref());
     let port = replicas(&status, "public").find_map(|replica| replica.ports.get("http"));
     let address: SocketAddr =
         edge.zip(port).map(|(host, port)| format!("{host}:{port}")).ok_or("there is no gateway")?.parse()?;

@@ -88,7 +88,9 @@ impl Availability {
             // The declaration may have changed before or after the rollout's step, so the smaller number counts.
             let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
             let least = declared.map_or(least(service), |declared| least(declared).min(least(service)));
-            if let Some(replica) = taken.filter(|_| serving < least) {
+            if let Some(replica) = taken
+                && serving < least
+            {
                 return Err(format!("{replica} was taken down, and {serving} of {least} are left"));
             }
         }
@@ -141,7 +143,10 @@ impl Availability {
             let replica = ReplicaId::new(service.clone(), index);
             let key = (assignment.node.clone(), replica.clone(), assignment.revision);
             let is_lost = state.nodes.get(&assignment.node).is_none_or(|node| node.lost);
-            let well = self.well.get(&key).filter(|_| is_known(state, &replica) && !is_lost)?;
+            let well = self.well.get(&key)?;
+            if !is_known(state, &replica) || is_lost {
+                return None;
+            }
             Some((replica, assignment, *well))
         })
     }

@@ -28,16 +28,22 @@ impl BaseRollbacks {
                 let target = record.target.short();
                 return Err(format!("base {name} goes back to {target}, and the last that was done is {done:?}"));
             }
-            let Some(ended) = rollout.ended.filter(|_| rollout.is_over()) else { continue };
+            let Some(ended) = rollout.ended else { continue };
+            if !rollout.is_over() {
+                continue;
+            }
             if self.ended.insert(name.clone(), ended) == Some(ended) {
                 continue;
             }
             for (node, view, _) in systems {
                 // A node that was lost at the end is not waited for. It gets the system once it is back.
                 let asked = record.nodes.get(node).filter(|asked| asked.asked <= ended);
-                let Some(asked) = asked.filter(|_| state.nodes.get(node).is_some_and(|node| !node.lost)) else {
+                let Some(asked) = asked else {
                     continue;
                 };
+                if state.nodes.get(node).is_none_or(|node| node.lost) {
+                    continue;
+                }
                 let is_there = asked.progress.is_proven() && asked.system == record.target;
                 let runs_it = view.running == record.target || view.asked != asked.asked;
                 if !is_there || !runs_it {

@@ -10,9 +10,12 @@ pub(crate) const NAME: &str = "no mixed_revisions without a rollout";
 pub(crate) fn check(state: &State) -> Result<(), String> {
     let Some(spec) = &state.spec else { return Ok(()) };
     for (name, record) in &state.services {
-        let Some(service) = spec.services.get(name).filter(|_| record.rollout.state == RolloutState::Done) else {
+        let Some(service) = spec.services.get(name) else {
             continue;
         };
+        if record.rollout.state != RolloutState::Done {
+            continue;
+        }
         let own = |index: ReplicaIndex| {
             record.own.as_ref().map_or(index.is_among_first(service.replicas), |own| own.contains(&index))
         };

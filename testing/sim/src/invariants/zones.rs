@@ -25,7 +25,10 @@ impl Zones {
     /// server.
     pub(crate) fn check(&mut self, state: &Arc<State>, contact: &BTreeMap<Name, u64>) -> Result<(), String> {
         let Some(before) = self.before.replace(Arc::clone(state)) else { return Ok(()) };
-        let Some(spec) = state.spec.as_ref().filter(|_| state.version > before.version) else { return Ok(()) };
+        let Some(spec) = state.spec.as_ref() else { return Ok(()) };
+        if state.version <= before.version {
+            return Ok(());
+        }
         for (name, record) in &state.bases {
             let Some(old) = before.bases.get(name) else { continue };
             let is_same = old.target == record.target && old.rollout.started == record.rollout.started;

@@ -56,7 +56,10 @@ impl Record {
         if let Some(earlier) = &self.earlier {
             return earlier.next(live);
         }
-        let replicas = self.trial.filter(|_| live.text("/kind") == "Deployment")?;
+        let replicas = self.trial?;
+        if live.text("/kind") != "Deployment" {
+            return None;
+        }
         let id = live.id();
         let mut spec = self.target.0["spec"].clone();
         retrack(&mut spec);

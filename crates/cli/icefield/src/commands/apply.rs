@@ -115,7 +115,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         request.allow_unplaced = arguments.allow_unplaced;
         request.expect = report.basis;
         // With --yes nobody has seen this plan, so only another spec refuses the apply, and not a change of the plan.
-        if let Some(expect) = request.expect.as_mut().filter(|_| arguments.yes && !is_saved) {
+        if let Some(expect) = request.expect.as_mut()
+            && arguments.yes
+            && !is_saved
+        {
             expect.plan = None;
         }
         send_packages(&client, &request.spec, &arguments.build).await?;

@@ -185,9 +185,12 @@ fn write_nodes(
         warn_of_gaps(&spec);
     }
     artefacts.write(shared)?;
-    for (name, pool) in infrastructure.kubernetes.iter().filter(|_| target == Target::Nix) {
-        let file = |module: NixModule| File { path: format!("kubernetes/{name}/{}", module.name), text: module.text };
-        artefacts.write(pool.modules().into_iter().map(file).collect())?;
+    if target == Target::Nix {
+        for (name, pool) in infrastructure.kubernetes.iter() {
+            let file =
+                |module: NixModule| File { path: format!("kubernetes/{name}/{}", module.name), text: module.text };
+            artefacts.write(pool.modules().into_iter().map(file).collect())?;
+        }
     }
     // More threads than cores would only wait for the same disk.
     let threads = std::thread::available_parallelism().map_or(1, usize::from);

@@ -256,7 +256,7 @@ impl LogsReader<'_> {
         let client = &self.client;
         let service = &self.service;
         let opening = places.iter().map(|place| {
-            let node = place.node.clone().filter(|_| place.has_ended);
+            let node = if place.has_ended { place.node.clone() } else { None };
             let request = LogRequest { node, ..request.clone() };
             async move { client.logs(service, place.index, &request).await }
         });
@@ -364,7 +364,7 @@ impl LogsReader<'_> {
             head += &format!("{} ", style(format!("{time:23}")).dim());
         }
         if self.has_several {
-            let node = place.node.as_ref().filter(|_| place.has_ended);
+            let node = if place.has_ended { place.node.as_ref() } else { None };
             let name = node.map_or_else(|| replica.clone(), |node| format!("{replica}@{node}"));
             head += &format!("{} ", style(name).fg(COLOURS[place.index.get() as usize % COLOURS.len()]));
         }

@@ -65,7 +65,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
 
 fn scale_state(service: &ServiceStatus, allow_unplaced: bool) -> FollowState {
     let without_place = |replica: &&icefield_api::ReplicaStatus| replica.node.is_none() && replica.message.is_some();
-    let without_place = service.replicas.iter().filter(without_place).filter(|_| allow_unplaced).count();
+    let without_place = if allow_unplaced { service.replicas.iter().filter(without_place).count() } else { 0 };
     // An earlier rollout that failed does not count: this command only changes the number of replicas.
     let is_over = service.rollout.as_ref().is_some_and(|rollout| {
         matches!(rollout.state, RolloutState::Failed | RolloutState::RolledBack) && service.healthy >= service.desired

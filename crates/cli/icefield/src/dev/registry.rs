@@ -85,7 +85,8 @@ impl Registry {
     pub(crate) fn find(&self, data: Option<&Path>) -> Result<Option<Running>, CommandError> {
         let Some(data) = data else { return self.only_running() };
         let layout = Layout::new(existing_folder(data)?);
-        Ok(layout.read_running().filter(|_| layout.is_locked()))
+        let Some(running) = layout.read_running() else { return Ok(None) };
+        Ok(layout.is_locked().then_some(running))
     }
 
     /// Returns the running cluster like [`Self::find`], or an error if there is none.

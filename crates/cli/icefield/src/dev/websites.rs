@@ -19,7 +19,7 @@ pub(crate) fn websites(spec: &Spec, status: &Status) -> Vec<String> {
         let replica = service.replicas.iter().find(|replica| replica.state == ReplicaState::Healthy)?;
         let (scheme, port) = ["https", "http"].into_iter().find_map(|scheme| {
             let is_meant = scheme == "http" || gateway_of(&service.name).is_some();
-            Some((scheme, *replica.ports.get(scheme).filter(|_| is_meant)?))
+            is_meant.then_some((scheme, *replica.ports.get(scheme)?))
         })?;
         let node = status.nodes.iter().find(|node| replica.node.as_ref() == Some(&node.name))?;
         let name = &service.name;

@@ -84,7 +84,7 @@ impl Program {
         let mut words = process.cmdline()?.into_iter();
         let is_icefield = words.next().is_some_and(|name| name.rsplit('/').next() == Some("icefield"));
         let mut arguments: Vec<String> = words.collect();
-        let role = arguments.iter().find_map(|word| Role::of(word)).filter(|_| is_icefield);
+        let role = if is_icefield { arguments.iter().find_map(|word| Role::of(word)) } else { None };
         let Some(role) = role else { return Ok(None) };
         // This option marks the programs of `icefield dev`, which only serve the developer's own machine.
         if arguments.iter().any(|word| word == "--die-with-parent") {

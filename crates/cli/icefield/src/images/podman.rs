@@ -132,7 +132,9 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
 fn files_below(top: &Path) -> Vec<PathBuf> {
     let mut found = vec![top.to_owned()];
     let mut at = 0;
-    while let Some(path) = found.get(at).filter(|_| found.len() < WATCHED) {
+    while let Some(path) = found.get(at)
+        && found.len() < WATCHED
+    {
         let entries = if path.is_symlink() { None } else { fs::read_dir(path).ok() };
         let entries = entries.into_iter().flatten().flatten();
         found.extend(

@@ -42,7 +42,7 @@ pub(super) fn pull(
 ) -> Result<StoredImage, CommandError> {
     let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pull {reference}"), error);
     // A mirror does not have private images, and must not get their logins.
-    let mirror = sources.mirror.filter(|_| secret.is_none());
+    let mirror = if secret.is_none() { sources.mirror } else { None };
     let base = Url::parse(&mirror.map_or_else(|| base_url(&reference.registry), str::to_owned))
         .map_err(|error| failed(&error).hint("the URL of a mirror begins with https:// or http://"))?;
     let host = if mirror.is_some() { base.authority() } else { &reference.registry };
@@ -142,11 +142,12 @@ impl RegistryClient {
     }
 
     fn authorize(&self, challenge: &str) -> io::Result<Authorization> {
-        let Some(realm) =
-            parameter(challenge, "realm").filter(|_| challenge.to_ascii_lowercase().starts_with("bearer "))
-        else {
+        let Some(realm) = parameter(challenge, "realm") else {
             return Ok(Authorization::Login);
         };
+        if !challenge.to_ascii_lowercase().starts_with("bearer ") {
+            return Ok(Authorization::Login);
+        }
         let mut url = Url::parse(realm).map_err(io::Error::other)?;
         url.query_pairs_mut()
             .extend_pairs(parameter(challenge, "service").map(|service| ("service", service)))
@@ -163,7 +164,7 @@ impl RegistryClient {
 
     /// Adds the login to a request, unless others could read it on the way.
     fn with_login(&self, request: RequestBuilder, url: &Url) -> RequestBuilder {
-        let login = self.login.as_ref().filter(|_| url.scheme() == "https" || is_local(url));
+        let login = if url.scheme() == "https" || is_local(url) { self.login.as_ref() } else { None };
         match login.and_then(|login| login.auth.text()?.split_once(':')) {
             Some((user, password)) => request.basic_auth(user, Some(password)),
             None => request,

@@ -37,7 +37,10 @@ fn edit(service: &ServiceName, parameter: &'static str, argument: &'static str, 
 /// Returns the sizes that differ from the declared ones by more than a fifth, once nine tenths of a day were measured.
 fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl Iterator<Item = Edit> + use<>> {
     let asked = size.asked;
-    let proposed = size.proposed.filter(|_| size.measured >= auto.day * 9 / 10)?;
+    let proposed = size.proposed?;
+    if size.measured < auto.day * 9 / 10 {
+        return None;
+    }
     let differs = |asked: u64, proposed: u64| asked.abs_diff(proposed) > asked / 5;
     let cpu = auto.cpu.filter(|bounds| bounds.recommend).map(|bounds| bounds.clamp(proposed.cpu));
     let cpu = cpu.filter(|cpu| differs(asked.cpu.millis(), cpu.millis())).map(|cpu| ("cpu", cpu.to_string()));
@@ -53,7 +56,10 @@ fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl It
 /// follow the load itself.
 fn replicas(forecast: &Forecast) -> Option<Edit> {
     let needs = || forecast.past.iter().filter_map(|past| past.need);
-    let peak = needs().reduce(f32::max).filter(|_| needs().count() >= forecast.past.len() * 9 / 10)?;
+    let peak = needs().reduce(f32::max)?;
+    if needs().count() < forecast.past.len() * 9 / 10 {
+        return None;
+    }
     let replicas = (peak.ceil() as u32).min(forecast.autoscale.max).max(1);
     (replicas != forecast.replicas).then(|| edit(&forecast.service, "replicas", "min", replicas.to_string()))
 }

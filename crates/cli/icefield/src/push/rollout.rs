@@ -79,7 +79,9 @@ impl Pipeline<'_> {
         else {
             return Ok(applied.version);
         };
-        if let Some(declaration) = request.declaration.as_ref().filter(|_| !self.lease.is_lost()) {
+        if let Some(declaration) = request.declaration.as_ref()
+            && !self.lease.is_lost()
+        {
             (self.say)(if before.is_some() { "going back to what ran before" } else { "removing it again" });
             let back = withdrawal(declaration, before, &request.spec);
             let not_back = |error: CommandError| {
@@ -184,7 +186,8 @@ impl Pipeline<'_> {
             });
             let is_failed = has_failed && matches!(service_progress(service, 0), Some(Err(_)));
             let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);
-            Some((&service.name, crashed.or(worst.filter(|_| is_failed))?.index, None))
+            let replica = if is_failed { crashed.or(worst) } else { crashed };
+            Some((&service.name, replica?.index, None))
         });
         let jobs = status.jobs.iter().filter(|job| has_failed && !job.succeeded).filter_map(|job| {
             let attempt = job.last.as_ref()?.attempts.last()?;
@@ -216,11 +219,13 @@ fn replica_lines(status: &Status) -> Vec<String> {
     for service in status.services.iter().filter(|service| service.desired > 0) {
         let is_failing =
             |rollout: &RolloutStatus| !matches!(rollout.state, RolloutState::Progressing | RolloutState::Done);
-        for replica in service.replicas.iter().filter(|_| !service.rollout.as_ref().is_some_and(is_failing)) {
-            if let (ReplicaState::Healthy, Some(node), true) =
-                (replica.state, &replica.node, replica.revision == Some(service.revision))
-            {
-                lines.push(format!("✓ {}/{} is healthy on {node}", service.name, replica.index));
+        if !service.rollout.as_ref().is_some_and(is_failing) {
+            for replica in service.replicas.iter() {
+                if let (ReplicaState::Healthy, Some(node), true) =
+                    (replica.state, &replica.node, replica.revision == Some(service.revision))
+                {
+                    lines.push(format!("✓ {}/{} is healthy on {node}", service.name, replica.index));
+                }
             }
         }
     }

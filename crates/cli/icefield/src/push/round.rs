@@ -218,7 +218,10 @@ impl Round<'_> {
         source: &Path,
         edits: &[Edit],
     ) -> Result<Option<String>, CommandError> {
-        let Some(branch) = self.follow.review.as_ref().filter(|_| !edits.is_empty()) else { return Ok(None) };
+        let Some(branch) = self.follow.review.as_ref() else { return Ok(None) };
+        if edits.is_empty() {
+            return Ok(None);
+        }
         let files = declaration_files(source, Path::new(&self.follow.folder));
         let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
         for change in edits {

@@ -79,7 +79,7 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
                 .inspect_err(|mistakes| say(mistakes.text.trim_end()))
                 .map_err(|_| CommandError::silent())?
                 .spec;
-            customise(&mut spec, policy.customise.as_ref().filter(|_| is_team))?;
+            customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
             if is_team {
                 // Those of the fleet are there only to check the team's file.
                 spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });

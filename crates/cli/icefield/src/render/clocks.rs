@@ -12,7 +12,7 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
     let mut table = Table::new(["NODE", "CLOCK", "SOURCE", "OFFSET", "ERROR", "GRADE", "NOTE"]);
     for node in nodes {
         let is_heard = node.applied.is_some() && node.state != NodeState::Lost;
-        let clock = node.clock.as_ref().filter(|_| is_heard);
+        let clock = if is_heard { node.clock.as_ref() } else { None };
         let state = match clock.map_or(ClockState::NoDaemon, |clock| clock.state) {
             _ if !is_heard => style("unknown".to_owned()).yellow(),
             state @ ClockState::Synchronised => style(state.to_string()).green(),

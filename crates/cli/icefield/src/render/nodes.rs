@@ -51,7 +51,8 @@ fn note(node: &NodeStatus, all: &[Condition], shown_elsewhere: bool) -> String {
     parts.extend(node.log_sinks.iter().flat_map(log_sink));
     if let Some(system) = &node.system {
         let state = system.state;
-        if let Some(path) = system.system.as_ref().filter(|_| !matches!(state, SystemState::Active | SystemState::Idle))
+        if let Some(path) = system.system.as_ref()
+            && !matches!(state, SystemState::Active | SystemState::Idle)
         {
             let because = if system.message.is_empty() { String::new() } else { format!(" ({})", system.message) };
             parts.push(format!("{}: {state}{because}", path.short()));

@@ -144,7 +144,7 @@ impl Client {
                 Ok(response) if response.status().is_success() => {
                     let outdated = self.is_outdated(&response);
                     self.report_token_expiry(&response);
-                    let next = leader(&response, &servers).filter(|_| !self.stays).unwrap_or(at);
+                    let next = if self.stays { at } else { leader(&response, &servers).unwrap_or(at) };
                     match read(response).await {
                         Ok(answer) => {
                             if outdated {
@@ -202,7 +202,9 @@ impl Client {
     /// Asks the known servers for the trust settings, once, if this client keeps a keyring up to date or avoids removed servers.
     async fn survey(&self) -> Result<(), Unanswered> {
         // A single server would not report its own removal.
-        if let Some(authority) = self.authority.filter(|_| self.servers().len() > 1) {
+        if let Some(authority) = self.authority
+            && self.servers().len() > 1
+        {
             let survey = async || self.set_servers(without_removed(authority, &self.servers()).await);
             self.surveyed.get_or_init(survey).await;
         }

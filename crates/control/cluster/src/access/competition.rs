@@ -192,7 +192,10 @@ proptest! {
         // The services of others may not be kept away from nodes with room either.
         for Unplaced { replica, reasons } in unplaced {
             let declared = &after.services[&replica.service];
-            for reason in reasons.iter().filter(|_| is_foreign(declared)) {
+            if !is_foreign(declared) {
+                continue;
+            }
+            for reason in reasons.iter() {
                 let Some((other, _)) = reason.rule.split_once(" keeps from it by ") else { continue };
                 let keeps_away = |service: &Service| service.rules.keep_from.iter().any(|own| own.service.name() == replica.service.name());
                 prop_assert!(before.services.get(other).is_some_and(keeps_away), "{replica} is kept away by {other}");

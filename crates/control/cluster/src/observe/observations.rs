@@ -150,7 +150,9 @@ impl Observations {
         if let Some(before) = before {
             news.extend(observed.drift.iter().filter(|drift| !before.drift.contains(drift)).cloned());
         }
-        if let Some(before) = before.filter(|_| visible) {
+        if let Some(before) = before
+            && visible
+        {
             let changed = observed.replicas.iter().filter_map(|(replica, report)| {
                 let message = describe(node, before.replicas.get(replica)?, report)?;
                 Some(Note { node: node.clone(), replica: replica.clone(), message })

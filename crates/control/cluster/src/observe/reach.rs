@@ -68,7 +68,7 @@ fn declared_for<'s>(state: &'s State, node: &Name, address: &Host) -> Option<&'s
         let declared = nodes.get(name).and_then(|declared| declared.address.as_deref());
         declared.is_some_and(|declared| Host::new(declared).is_ok_and(|declared| declared == *address))
     };
-    nodes.keys().find(|name| has_it(name)).filter(|_| !has_it(node))
+    if has_it(node) { None } else { nodes.keys().find(|name| has_it(name)) }
 }
 
 #[cfg(test)]

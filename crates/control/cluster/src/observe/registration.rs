@@ -42,7 +42,7 @@ impl Observations {
         // The heartbeat is stored before the registration. Otherwise a node that returns would still count as long silent, and so be
         // declared lost again.
         self.heartbeat(node, heartbeat, now);
-        registration.filter(|_| self.may_register(node, now))
+        if registration.is_some() && self.may_register(node, now) { registration } else { None }
     }
 
     /// Returns true if a node may be registered again because its facts have changed, and counts that.

@@ -41,7 +41,7 @@ impl TrafficAverages {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let spec = state.spec.as_deref().filter(|_| state.measures_traffic());
+        let spec = if state.measures_traffic() { state.spec.as_deref() } else { None };
         let index = ServiceIndex::of(spec.into_iter().flat_map(|spec| spec.services.keys()));
         let mut changes = Vec::new();
         let mut room = FLOWS.saturating_sub(recorded.len());

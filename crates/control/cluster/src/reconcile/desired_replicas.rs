@@ -84,7 +84,11 @@ impl DesiredReplicas {
         let mut all = self.own(name, service, record);
         let own = all.len();
         all.extend(record.rollout.beside());
-        all.extend(self.daemons.get(name).filter(|_| service.daemon).into_iter().flat_map(|daemon| &daemon.lost));
+        if service.daemon
+            && let Some(daemon) = self.daemons.get(name)
+        {
+            all.extend(&daemon.lost);
+        }
         if all.len() > own {
             all.sort_unstable();
         }

@@ -116,7 +116,9 @@ impl<'a> SilentNodes<'a> {
                     silent.flapping.extend(seen.next_record(node, now).map(|until| (node.clone(), until)));
                 }
                 // A new leader does not know how long such a node has been silent, unless it was in contact since.
-                lost.extend(observed.filter(|_| silence >= Config::suspect_after(lease)).map(|_| silence));
+                if observed.is_some() && silence >= Config::suspect_after(lease) {
+                    lost.push(silence);
+                }
                 continue;
             }
             silent.count += 1;

@@ -247,7 +247,7 @@ impl IncrementalPlanner {
             self.sync_nodes(state, &due)
         };
         let moved = self.sync_placement(state);
-        self.sync_services(state, before.as_deref().filter(|_| spec_changed), &spec, hosts_changed, &moved);
+        self.sync_services(state, if spec_changed { before.as_deref() } else { None }, &spec, hosts_changed, &moved);
         self.version = Some(state.version);
     }
 

@@ -22,7 +22,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
 pub(crate) fn run_follows(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
     let job = state.spec.as_deref()?.jobs.get(name)?;
     let run = state.jobs.get(name)?.run.as_ref()?;
-    unmet(state, &job.after).filter(|_| run.started.is_none())
+    if run.started.is_none() { unmet(state, &job.after) } else { None }
 }
 
 /// Says what the run under way of a job waits for. Returns `None` if it only waits for its attempt.

@@ -63,7 +63,10 @@ impl Outlook {
         }
         let room = (Reservation::MAX - placeholders.0.len()) as u32;
         let count = self.expected.get(name).map_or(0, |count| room.min(*count));
-        let Some(like) = demands.last().filter(|_| count > 0) else { return };
+        let Some(like) = demands.last() else { return };
+        if count == 0 {
+            return;
+        }
         let first = demands.iter().flat_map(|demand| &demand.indexes).map(|index| index.get() + 1).max().unwrap_or(0);
         let indexes: Vec<ReplicaIndex> = (first..first + count).map(ReplicaIndex::new).collect();
         let size = Size { cpu: like.cpu, memory: like.memory };

@@ -81,8 +81,9 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
         Some(Change { replica, kind: ChangeKind::Move { from, to }, reason })
     };
     let loads: Vec<Load> = loads.by_service.values().copied().collect();
-    let cost =
-        |node: usize, at: usize| costs[nodes[node].services[at]].filter(|_| !lacks_memory(state, replicas[node][at]));
+    let cost = |node: usize, at: usize| {
+        if lacks_memory(state, replicas[node][at]) { None } else { costs[nodes[node].services[at]] }
+    };
     let reliefs = reliefs(&loads, &nodes, cost, destinations);
     Some(reliefs.into_iter().filter_map(change).collect())
 }

@@ -69,9 +69,12 @@ fn judge<'a>(
     let Some(record) = state.nodes.get(node).filter(|record| !record.removed && state.declares(node)) else {
         return (ReplicaHealth::Down, None);
     };
-    let Some(observed) = seen.node(node).filter(|_| !record.lost && !seen.health().is_suspect(node)) else {
+    let Some(observed) = seen.node(node) else {
         return (ReplicaHealth::Unknown, None);
     };
+    if record.lost || seen.health().is_suspect(node) {
+        return (ReplicaHealth::Unknown, None);
+    }
     // A report from before a restart is about the old process.
     let restart = state.restart_of(replica);
     let report = seen.report(node, replica);

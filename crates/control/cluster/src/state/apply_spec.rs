@@ -119,8 +119,12 @@ impl State {
         for (name, service) in &spec.services {
             let declared_before = before.as_ref().and_then(|before| before.services.get(name));
             let anew = declared_before != Some(service);
-            let placed = self.placed.placement().service(name.as_str()).filter(|_| anew);
-            let placed = placed.map(|(index, assignment)| (index, assignment.revision)).collect();
+            let placed = if anew {
+                let placed = self.placed.placement().service(name.as_str());
+                placed.map(|(index, assignment)| (index, assignment.revision)).collect()
+            } else {
+                Default::default()
+            };
             let record = match self.services.get_mut(name) {
                 None => {
                     let record = ServiceRecord { basis: version, ..ServiceRecord::first(name, service, at) };

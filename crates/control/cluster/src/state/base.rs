@@ -55,7 +55,9 @@ impl State {
             let gone: Vec<Name> = record.nodes.keys().filter(|node| !is_of(node)).cloned().collect();
             for node in gone {
                 let uncordons = record.nodes.remove(&node).is_some_and(|left| left.progress.uncordons());
-                if let Some(known) = self.nodes.get_mut(&node).filter(|_| uncordons) {
+                if let Some(known) = self.nodes.get_mut(&node)
+                    && uncordons
+                {
                     known.draining = false;
                 }
             }
@@ -222,7 +224,9 @@ impl State {
         let uncordoned = asked.progress.uncordons();
         asked.progress = SwitchProgress::Proven { rebooted: asked.progress.may_reboot() };
         asked.since = at;
-        if let Some(known) = self.nodes.get_mut(&node).filter(|_| uncordoned) {
+        if let Some(known) = self.nodes.get_mut(&node)
+            && uncordoned
+        {
             known.draining = false;
         }
         self.log(at, system(&node, SystemEvent::Proven { system: proven, uncordoned }));
@@ -236,7 +240,9 @@ impl State {
         asked.progress = asked.progress.uncordoned();
         asked.held = true;
         asked.since = at;
-        if let Some(known) = self.nodes.get_mut(&node).filter(|_| uncordon) {
+        if let Some(known) = self.nodes.get_mut(&node)
+            && uncordon
+        {
             known.draining = false;
         }
         self.log(at, system(&node, SystemEvent::Left { reason: reason.to_owned() }));

@@ -119,7 +119,7 @@ impl State {
             if let Some(entry) = self.history.back_mut().filter(|entry| entry.version == version) {
                 entry.by = Some(author.who.clone());
             }
-            let revision = self.history.back().filter(|_| is_spec).map(|entry| entry.revision);
+            let revision = if is_spec { self.history.back().map(|entry| entry.revision) } else { None };
             self.audit.add(author.clone().facts(revision, "done".into()));
         }
         applied

@@ -47,11 +47,12 @@ impl State {
     pub(super) fn gateways_with(&self, id: &SecretId) -> Vec<ServiceName> {
         let services = self.spec.iter().flat_map(|spec| &spec.services);
         let users = services.filter(|(name, service)| {
-            let Some(gateway) =
-                service.gateway.as_ref().filter(|_| service.daemon && service.namespace == id.namespace)
-            else {
+            let Some(gateway) = service.gateway.as_ref() else {
                 return false;
             };
+            if !service.daemon || service.namespace != id.namespace {
+                return false;
+            }
             gateway.secret_names().contains(&id.name) || gateway.acme(name).is_some_and(|(_, own)| own == id.name)
         });
         users.map(|(name, _)| name.clone()).collect()

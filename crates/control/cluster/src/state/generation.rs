@@ -16,7 +16,7 @@ impl State {
 
     /// Returns the generation that the agent of `node` gets: the newest one, but none while the node is evacuated.
     pub fn offered_plan(&self, node: &Name) -> Option<Generation> {
-        self.node_plan(node).filter(|_| !self.unreachable.contains_key(node))
+        if self.unreachable.contains_key(node) { None } else { self.node_plan(node) }
     }
 
     /// Starts a new generation for each of `nodes` whose plan has changed.

@@ -23,7 +23,7 @@ impl State {
         let mut changed = changed_services(before, spec);
         // A scale or a secret names no declaration. An apply does, and corrects this afterwards.
         let owners: BTreeSet<_> = changed.iter().map(|name| spec.declared_by.get(name)).collect();
-        let declaration = owners.first().filter(|_| owners.len() == 1).and_then(|owner| owner.cloned());
+        let declaration = if owners.len() == 1 { owners.first().and_then(|owner| owner.cloned()) } else { None };
         let more_changed = changed.len().saturating_sub(HistoryEntry::NAMED) as u64;
         changed.truncate(HistoryEntry::NAMED);
         for is_fleet in [true, false] {

@@ -73,7 +73,7 @@ impl State {
     pub(super) fn holder_before(&self, replica: &ReplicaId, to: &Assignment) -> Option<&Name> {
         let holder = self.holders.get(replica).or_else(|| {
             let becomes = self.is_singletons_revision(&replica.service, to.revision);
-            self.placed.get(replica).filter(|_| becomes).map(|assignment| &assignment.node)
+            if becomes { self.placed.get(replica).map(|assignment| &assignment.node) } else { None }
         });
         holder.filter(|node| **node != to.node)
     }

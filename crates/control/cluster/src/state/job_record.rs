@@ -69,7 +69,10 @@ impl JobRecord {
 
     /// Returns the last run if the declared revision has failed or was cancelled in it, and no other run is under way.
     pub fn failure(&self) -> Option<&JobRun> {
-        let last = self.history.back().filter(|_| self.run.is_none() && !self.is_done())?;
+        let last = self.history.back()?;
+        if self.run.is_some() || self.is_done() {
+            return None;
+        }
         (last.revision == self.revision && self.tried == Some(self.revision)).then_some(last)
     }
 

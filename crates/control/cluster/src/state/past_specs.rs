@@ -72,7 +72,9 @@ impl State {
     /// Keeps the spec that was in force before `version`, if that version has put another one in force.
     pub(super) fn keep_spec(&mut self, version: StateVersion, before: Option<PreviousSpec>) {
         let is_new = self.history.back().is_some_and(|entry| entry.version == version);
-        if let Some(PreviousSpec { version, spec, scales }) = before.filter(|_| is_new) {
+        if let Some(PreviousSpec { version, spec, scales }) = before
+            && is_new
+        {
             self.kept_specs.add(version, of_fleet(scales.taken_out(&spec)));
         }
     }

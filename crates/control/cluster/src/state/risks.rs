@@ -16,7 +16,7 @@ impl State {
 
     /// Returns the level of a node's risk, if it has one and is to be avoided for it.
     pub(crate) fn avoided(&self, node: &Name) -> Option<RiskLevel> {
-        self.risks.get(node).filter(|_| self.risk_policy() == Some(RiskPolicy::Avoid)).map(|risk| risk.level)
+        if self.risk_policy() == Some(RiskPolicy::Avoid) { self.risks.get(node).map(|risk| risk.level) } else { None }
     }
 
     /// Records the risks of nodes; `None` ends one.
@@ -24,9 +24,9 @@ impl State {
         let mut events = EventBatch::new(at);
         let mut effect = Effect::Nothing;
         for (node, risk) in changes {
-            let before = match risk.filter(|_| self.nodes.contains_key(&node)) {
-                Some(risk) => self.risks.insert(node.clone(), risk),
-                None => self.risks.remove(&node),
+            let before = match risk {
+                Some(risk) if self.nodes.contains_key(&node) => self.risks.insert(node.clone(), risk),
+                _ => self.risks.remove(&node),
             };
             if before.as_ref() != self.risks.get(&node) {
                 events.add(EventDetails::Node { node, event: NodeEvent::AtRisk { risk } });

@@ -216,7 +216,8 @@ impl ServiceRecord {
             let before = before.filter(|before| !before.daemon);
             // A placed replica that is not the service's own is about to end, so its index is not used for a new one.
             // But a replica with volumes must keep its index, to get its data back when it is declared again.
-            let there = placed.keys().copied().filter(|_| service.unit.volumes.is_empty()).collect();
+            let there =
+                if service.unit.volumes.is_empty() { placed.keys().copied().collect() } else { Default::default() };
             self.scale(before.map_or(service.replicas, |before| before.replicas), service.replicas, &there, at);
         }
         starts

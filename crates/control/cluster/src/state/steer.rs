@@ -20,8 +20,11 @@ impl State {
         let replicas = declared.map_or(0, |declared| declared.replicas);
         let placed = revisions(self.placed.placement(), service);
         let decided = self.placed.last_decided(service);
-        let Some(record) = self.services.get_mut(service).filter(|_| declared.is_some()) else {
-            return Err(Unknown::Service(service.clone()).into());
+        let record = match self.services.get_mut(service) {
+            Some(record) if declared.is_some() => record,
+            _ => {
+                return Err(Unknown::Service(service.clone()).into());
+            }
         };
         let subject = || RolloutSubject::Service(service.clone());
         if !record.rollout.is_under_way() && !action.may_begin() {

@@ -20,7 +20,8 @@ impl State {
     pub(crate) fn measured_traffic(&self, caller: &ServiceName) -> BTreeMap<ServiceName, Bytes> {
         let declared = |name| Some(&self.spec.as_ref()?.services.get(name)?.rules.talks_to);
         let is_undeclared = |one, other| declared(one).is_some_and(|partners| !partners.contains_key(other));
-        let flows = self.traffic.get(caller).filter(|_| self.measures_traffic()).into_iter().flatten();
+        let flows = if self.measures_traffic() { self.traffic.get(caller) } else { None };
+        let flows = flows.into_iter().flatten();
         let flows = flows.filter(|(service, _)| is_undeclared(caller, *service) && is_undeclared(*service, caller));
         flows.map(|(service, rate)| (service.clone(), *rate)).collect()
     }

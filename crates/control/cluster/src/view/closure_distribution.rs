@@ -75,7 +75,7 @@ impl ClosureDistribution {
 
     /// Returns the closure's path, if `node` needs it.
     pub fn path_for(&self, node: &Name) -> Option<&StorePath> {
-        self.path.as_ref().filter(|_| self.place.contains_key(node))
+        if self.place.contains_key(node) { self.path.as_ref() } else { None }
     }
 
     /// Returns the peers that `node` is to fetch the closure from, nearest first.

@@ -105,7 +105,9 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
     let mut memory = 0_u64;
     for (replica, _) in state.placed.on_node(node.name.as_str()) {
         node.replicas += 1;
-        if let Some(size) = state.size_of(replica).filter(|_| state.services.contains_key(&replica.service)) {
+        if let Some(size) = state.size_of(replica)
+            && state.services.contains_key(&replica.service)
+        {
             cpu = cpu.saturating_add(size.cpu.millis());
             memory = memory.saturating_add(size.memory.get());
         }

@@ -109,7 +109,9 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         row.message = Some(reason);
     }
     // An agent whose disk is full starts nothing, and may not be able to say why.
-    if let Some(disk) = observed.disk.as_ref().filter(|_| !row.state.is_running()) {
+    if let Some(disk) = observed.disk.as_ref()
+        && !row.state.is_running()
+    {
         let because = format!("the disk of {node} is nearly full ({disk})");
         row.message = Some(match row.message {
             Some(message) => format!("{message}; {because}"),

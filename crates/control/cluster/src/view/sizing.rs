@@ -8,9 +8,11 @@ pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let record = state.services.get(service);
     // After a rollback, replicas have another unit than the declared one.
-    let target = record
-        .and_then(|record| record.target_unit())
-        .filter(|_| declared.is_some_and(|declared| declared.unit == *unit));
+    let target = if declared.is_some_and(|declared| declared.unit == *unit) {
+        record.and_then(|record| record.target_unit())
+    } else {
+        None
+    };
     let unit = target.map_or(unit, |target| &**target);
     let known = declared.zip(record).filter(|(declared, record)| record.keeps_size(&declared.unit, unit));
     let present = known.map(|(declared, record)| record.wanted_size(target.map_or(&declared.unit, |target| target)));

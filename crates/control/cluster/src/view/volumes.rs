@@ -23,11 +23,15 @@ pub fn volumes(state: &State, seen: Option<&Observations>) -> Volumes {
             Usage::Removing => VolumeState::Removing,
         },
         fault: record.fault.clone(),
-        moving: state.move_of(owner).filter(|_| record.is_attached()).map(|running| VolumeMoving {
-            to: running.to.clone(),
-            since: running.since,
-            progress: seen.and_then(|seen| progress(seen, running, record.id)),
-        }),
+        moving: if record.is_attached() {
+            state.move_of(owner).map(|running| VolumeMoving {
+                to: running.to.clone(),
+                since: running.since,
+                progress: seen.and_then(|seen| progress(seen, running, record.id)),
+            })
+        } else {
+            None
+        },
     };
     let mut volumes: Vec<VolumeStatus> = state.volumes.iter().map(status).collect();
     volumes.sort_by_cached_key(|volume| (volume.owner.clone(), !volume.state.is_attached(), volume.key.clone()));

@@ -47,9 +47,11 @@ impl Points {
             let chosen = points.times.iter().enumerate().filter(|(_, (time, _))| best[time].1 == part);
             let rows: Vec<_> =
                 chosen.map(|(from, (time, _))| (from, times.partition_point(|other| other.0 < *time))).collect();
-            for (name, values) in points.columns.iter().filter(|_| !rows.is_empty()) {
-                let column = columns.entry(name).or_insert_with(|| vec![f32::NAN; times.len()]);
-                rows.iter().for_each(|(from, to)| column[*to] = values[*from]);
+            if !rows.is_empty() {
+                for (name, values) in points.columns.iter() {
+                    let column = columns.entry(name).or_insert_with(|| vec![f32::NAN; times.len()]);
+                    rows.iter().for_each(|(from, to)| column[*to] = values[*from]);
+                }
             }
         }
         Self { times, columns: columns.into_iter().map(|(name, values)| (name.clone(), values)).collect() }

@@ -177,7 +177,7 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
             () = tokio::time::sleep_until(pause) => {}
         }
         if Instant::now() >= until {
-            let unknown = lost.filter(|_| operation.is_write);
+            let unknown = if operation.is_write { lost } else { None };
             return unknown.ok_or_else(|| Failure::leaderless(&app.peer_reports.silent()));
         }
     }

@@ -35,7 +35,9 @@ pub(crate) async fn of_service(
     if !read.state.services.contains_key(&service) {
         return Err(absent());
     }
-    if let Some(after) = watch.after().filter(|_| read.stale.is_none()) {
+    if let Some(after) = watch.after()
+        && read.stale.is_none()
+    {
         let is_news = |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
         let catalog = until(&app, watch.longest(), is_news).await?;
         return Ok(read.answer(catalog.service(service.as_str()).ok_or_else(absent)?));

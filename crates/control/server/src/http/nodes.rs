@@ -138,7 +138,10 @@ pub(crate) async fn plan(
 
 /// Returns the number of the generation that a node would get now; 0 for none.
 fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
-    state.nodes.get(node).filter(|_| !state.unreachable.contains_key(node)).map_or(0, |record| record.generation.get())
+    if state.unreachable.contains_key(node) {
+        return 0;
+    }
+    state.nodes.get(node).map_or(0, |record| record.generation.get())
 }
 
 /// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.

@@ -81,7 +81,7 @@ pub(crate) async fn set(
     if first.is_none() {
         check_certificate(&state, &id, &value, app.clock.now())?;
     }
-    let before = state.secrets.newest(&id).filter(|_| first.is_none());
+    let before = if first.is_none() { state.secrets.newest(&id) } else { None };
     let same = before.and_then(|(number, version)| {
         let known = key.open(&id.to_string(), &version.sealed).ok()?;
         (known == value).then_some(number)

@@ -52,8 +52,11 @@ pub(crate) async fn sample(
 /// Records the sample of a node on the leader, and returns the order for the next one.
 pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleOrder {
     let state = app.group.state().await;
-    let Some(spec) = state.spec.as_ref().filter(|_| state.nodes.contains_key(node)) else {
-        return SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() };
+    let spec = match state.spec.as_ref() {
+        Some(spec) if state.nodes.contains_key(node) => spec,
+        _ => {
+            return SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() };
+        }
     };
     let mut placed: Vec<_> = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).collect();
     placed.sort();
@@ -163,7 +166,7 @@ pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri
 fn as_series(Points { times, columns }: Points, prefix: &str, source: SeriesSource) -> TimeSeries {
     let columns = columns.into_iter().filter_map(|(name, values)| {
         let name = name.strip_prefix(prefix)?;
-        let rate = name.strip_suffix("_total").filter(|_| is_count(name)).map(|name| format!("{name}_rate"));
+        let rate = if is_count(name) { name.strip_suffix("_total").map(|name| format!("{name}_rate")) } else { None };
         let values = values
             .into_iter()
             .zip(&times)

@@ -99,7 +99,7 @@ impl Host for RouterService {
     type Body = Body;
 
     fn crowd_runtime(&self, address: IpAddr) -> Option<&Handle> {
-        self.crowd.as_ref().filter(|_| !self.servers.lock().contains(&address))
+        if !self.servers.lock().contains(&address) { self.crowd.as_ref() } else { None }
     }
 
     fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
@@ -126,7 +126,7 @@ impl Host for RouterService {
             return None;
         }
         let peer = Arc::new(Peer { from: address.to_string(), presented });
-        let control = self.control.clone().filter(|_| self.crowd_runtime(address).is_none());
+        let control = if self.crowd_runtime(address).is_none() { self.control.clone() } else { None };
         Some(Requests {
             peer,
             slot,
@@ -166,7 +166,7 @@ impl Service<Request<Incoming>> for Requests {
         }
         let uri = request.uri().clone();
         let answer = AssertUnwindSafe(self.router.call(request)).catch_unwind();
-        let control = self.control.as_ref().filter(|_| Rpc::ALL.iter().all(|rpc| rpc.path() != uri.path()));
+        let control = if Rpc::ALL.iter().all(|rpc| rpc.path() != uri.path()) { self.control.as_ref() } else { None };
         let answer = answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path()))));
         let Some(control) = control else { return Box::pin(answer) };
         // Dropping the set ends the handler, as when a client hangs up on any other request.

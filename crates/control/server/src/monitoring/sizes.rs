@@ -99,7 +99,9 @@ impl Monitoring {
 /// Returns more memory for the services with a replica that came near its limit in the step of `frame`.
 pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
     let change = |name: &ServiceName, unit: &Unit| {
-        unit.auto_memory().filter(|_| shows_memory(unit))?;
+        if unit.auto_memory().is_none() || !shows_memory(unit) {
+            return None;
+        }
         let used = *frame.rows.get(&Subject::Service(name).key())?.columns.get("memory_max")?.first()?;
         let from = state.services.get(name)?.wanted_size(unit);
         let to = unit.nearest_size(Size { memory: size::memory_near_limit(used, from.memory)?, ..from });
@@ -248,8 +250,10 @@ impl PastUse {
                 let interval = |time: u32| (u64::from(age(time)) * u64::from(intervals) / u64::from(day)) as usize;
                 let cores = value(cpu) / value(healthy);
                 let last = time.saturating_add(seconds.max(1) - 1).min(end);
-                for sum in sums.iter_mut().take(interval(time) + 1).skip(interval(last)).filter(|_| cores.is_finite()) {
-                    *sum = (sum.0 + cores, sum.1 + 1.0);
+                if cores.is_finite() {
+                    for sum in sums.iter_mut().take(interval(time) + 1).skip(interval(last)) {
+                        *sum = (sum.0 + cores, sum.1 + 1.0);
+                    }
                 }
             }
         }

@@ -175,8 +175,8 @@ impl Trace {
                 followed.replicas.entry(id.clone()).or_insert(Some(now));
             }
             let is_healthy = is_new && replica.state == ReplicaState::Healthy;
-            if let Some(start) =
-                followed.replicas.get_mut(&id).filter(|_| is_healthy || outcome.is_some()).and_then(Option::take)
+            if (is_healthy || outcome.is_some())
+                && let Some(start) = followed.replicas.get_mut(&id).and_then(Option::take)
             {
                 let attributes =
                     vec![("host.name", replica.node.as_ref().map(ToString::to_string).unwrap_or_default())];

@@ -151,7 +151,8 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         let began = Instant::now();
         let changed =
             app.leading.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
-        let Ok(changed) = changed.await.map(|changed| changed.filter(|_| before.is_some())) else { return };
+        let Ok(changed) = changed.await else { return };
+        let changed = if before.is_some() { changed } else { None };
         if before.as_ref().is_none_or(|before| before.basis != state.basis) {
             table.set_directory(&state);
         }

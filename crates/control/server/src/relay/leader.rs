@@ -103,7 +103,7 @@ impl Intake {
             }
         };
         let record = state.nodes.get(node);
-        let known = seen.known_endpoints(node).filter(|_| is_known).unwrap_or_default();
+        let known = if is_known { seen.known_endpoints(node).unwrap_or_default() } else { Default::default() };
         let reply = Box::new(HeartbeatReply {
             generation: record.map_or(GenerationNumber::NONE, |record| record.generation),
             every: every(seen, config),
@@ -123,12 +123,12 @@ impl Intake {
         // The leases of a small fleet are too short for the detour.
         let is_large = reply.every > config.heartbeat;
         let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
-        Ok(Remainder::Nothing(match self.session.filter(|_| is_large && is_calm && seen.is_settled(node)) {
-            Some(session) => {
+        Ok(Remainder::Nothing(match self.session {
+            Some(session) if is_large && is_calm && seen.is_settled(node) => {
                 seen.vouch(node, session);
                 NodeAnswer::Vouched(reply)
             }
-            None => NodeAnswer::Heard(reply),
+            _ => NodeAnswer::Heard(reply),
         }))
     }
 

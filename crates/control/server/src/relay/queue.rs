@@ -132,12 +132,12 @@ impl MessageQueue {
     ) {
         let mut content = self.content.lock();
         for pending in all.into_iter().rev() {
-            match messages.pop().filter(|_| pending.since.elapsed() < patience) {
-                Some(message) => {
+            match messages.pop() {
+                Some(message) if pending.since.elapsed() < patience => {
                     content.count(&message.0, &pending);
                     content.messages.push_front((message, pending));
                 }
-                None => pending.answer(Err(failure())),
+                _ => pending.answer(Err(failure())),
             }
         }
     }

@@ -155,7 +155,7 @@ async fn act(group: &Group, vault: &Vault, http: &Http, clock: Clock) -> Result<
         let known = state.secrets.servers.get(&vault.server) == Some(&vault.key.public());
         let public = (!known).then(|| vault.key.public());
         let seats = seats(group);
-        let due = due(&state, &seats).filter(|_| matches!(leader, Leader::Me(_)) && public.is_none());
+        let due = if matches!(leader, Leader::Me(_)) && public.is_none() { due(&state, &seats) } else { None };
         let step = due.map(|due| vault.step(&state, &seats, due)).transpose().map_err(|error| error.to_string())?;
         (step.flatten(), public)
     };

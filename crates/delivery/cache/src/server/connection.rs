@@ -93,7 +93,9 @@ impl Host for Authenticator {
 
     fn on_idle(&self) {
         let cache = &self.service.cache;
-        if let Some(store) = cache.store.as_ref().filter(|_| cache.limits.clear_when_idle) {
+        if let Some(store) = cache.store.as_ref()
+            && cache.limits.clear_when_idle
+        {
             store.forget();
         }
     }

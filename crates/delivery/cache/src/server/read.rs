@@ -258,7 +258,7 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
         known.headers_mut().insert(ETAG, tag);
         return known;
     }
-    let range = headers.get(RANGE).and_then(|range| range.to_str().ok()).filter(|_| continues(headers, &tag));
+    let range = if continues(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
     let (mut sent, content_range) = match part(range, size) {
         RequestedRange::Whole => (answer(StatusCode::OK, NAR, body(0, size)), None),
         RequestedRange::Bytes(bytes) => {

@@ -53,8 +53,11 @@ impl Service {
         body: &mut Incoming,
     ) -> Result<Answer, Refusal> {
         let cache = &self.cache;
-        let Some(folder) = cache.folder.clone().filter(|_| !cache.tokens.is_empty()) else {
-            return Err(Refusal::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
+        let folder = match cache.folder.clone() {
+            Some(folder) if !cache.tokens.is_empty() => folder,
+            _ => {
+                return Err(Refusal::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
+            }
         };
         if !cache.tokens.admits(headers) {
             let hint = "uploads need a token: a Bearer token, or the password of this host in Nix's netrc-file";
@@ -105,7 +108,7 @@ impl Service {
 
     /// True if a NAR has been uploaded completely and waits for its narinfo. Only clients that may upload are told so.
     pub(super) fn waits(&self, name: &str, headers: &HeaderMap) -> bool {
-        let folder = self.cache.folder.as_ref().filter(|_| self.cache.tokens.admits(headers));
+        let folder = if self.cache.tokens.admits(headers) { self.cache.folder.as_ref() } else { None };
         folder.is_some_and(|folder| folder.incoming(name).exists())
     }
 

@@ -44,7 +44,7 @@ struct ClosureFetcher(Mutex<Option<Arc<Fetcher>>>);
 impl Closures for ClosureFetcher {
     fn fetcher(&self, hash: PathHash) -> BoxFuture<'_, Option<Arc<Fetcher>>> {
         let found = self.0.lock().clone();
-        async move { found.filter(|_| hash == closure()) }.boxed()
+        async move { if hash == closure() { found } else { None } }.boxed()
     }
 }
 

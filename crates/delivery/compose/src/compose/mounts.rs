@@ -241,6 +241,9 @@ impl ServiceReader<'_> {
 /// Returns an absolute path in the form that `container()` accepts.
 fn plain_absolute(path: &str) -> Option<String> {
     let is_plain = path.len() <= 1_000 && !path.contains(|c: char| c.is_control() || ":,\"".contains(c));
-    let below = project_path(path.strip_prefix('/').filter(|_| is_plain)?.trim_start_matches('/'))?;
+    if !is_plain {
+        return None;
+    }
+    let below = project_path(path.strip_prefix('/')?.trim_start_matches('/'))?;
     Some(if below == "." { "/".to_owned() } else { format!("/{below}") })
 }

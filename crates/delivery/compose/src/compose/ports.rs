@@ -76,7 +76,10 @@ fn parse(text: &str) -> Option<Vec<PortMapping>> {
     };
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, ""));
     let mut parts = numbers.rsplit(':');
-    let inner = range(parts.next().filter(|_| ["", "tcp", "udp"].contains(&protocol))?)?;
+    if !["", "tcp", "udp"].contains(&protocol) {
+        return None;
+    }
+    let inner = range(parts.next()?)?;
     let mut nodes = match parts.next() {
         None | Some("" | "0") => None,
         Some(node) => Some(range(node).filter(|node| node.len() >= inner.len())?),
@@ -116,7 +119,7 @@ impl ServiceDraft {
         self.ports.truncate(self.published_ports);
         let image = self.image.split('@').next().and_then(|name| name.rsplit('/').next()?.split(':').next());
         let known = WELL_KNOWN.iter().find(|(.., images)| image.is_some_and(|image| images.contains(&image)));
-        let guessed = known.filter(|_| wanted.is_empty()).map(|(port, ..)| port);
+        let guessed = if wanted.is_empty() { known.map(|(port, ..)| port) } else { None };
         let numbers = named.into_iter().flatten().take(MOST_PORTS).chain(guessed);
         let numbers: Vec<_> = numbers.filter(|number| wanted.iter().all(|port| port.inner != **number)).collect();
         wanted.extend(numbers.into_iter().map(|inner| PortMapping { node: None, inner: *inner, is_udp: false }));

@@ -84,7 +84,10 @@ pub fn convert(
 fn share_builds(services: &mut [(String, Yaml)], variables: &mut ComposeVariables) -> Result<(), ComposeError> {
     for at in 0..services.len() {
         let keys = &services[at].1;
-        let Some(image) = keys.get("image").filter(|_| keys.get("build").is_none()) else { continue };
+        let Some(image) = keys.get("image") else { continue };
+        if keys.get("build").is_some() {
+            continue;
+        }
         let mut others = services.iter().filter(|(_, other)| other.get("image") == Some(image));
         if let Some(build) = others.find_map(|(_, other)| other.get("build")).cloned()
             && let Yaml::Map(keys) = &mut services[at].1

@@ -64,10 +64,10 @@ impl ServiceReader<'_> {
                 value = value.take("soft");
             }
             let number = self.text(value, "ulimits").and_then(|text| text.parse::<i32>().ok());
-            match number.filter(|_| LIMITS.contains(&name.as_str())) {
-                Some(..0) => limits.entry(&name, quote("unlimited")),
-                Some(number) => limits.entry(&name, number),
-                None => self.note(format!("ulimits.{name} is not carried over")),
+            match number {
+                Some(..0) if LIMITS.contains(&name.as_str()) => limits.entry(&name, quote("unlimited")),
+                Some(number) if LIMITS.contains(&name.as_str()) => limits.entry(&name, number),
+                _ => self.note(format!("ulimits.{name} is not carried over")),
             }
         }
         process.group("limits", "{", &limits.0, "}");

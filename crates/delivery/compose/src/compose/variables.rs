@@ -76,7 +76,10 @@ impl ComposeVariables {
             marked.push_str(before);
             let length = name_length(after);
             if let Some(inner) = after.strip_prefix('{') {
-                let end = closing_brace(inner).filter(|_| name_length(inner) > 0).ok_or_else(malformed)?;
+                if name_length(inner) == 0 {
+                    return Err(malformed());
+                }
+                let end = closing_brace(inner).ok_or_else(malformed)?;
                 marked += &self.reference(&inner[..end], depth)?;
                 rest = &inner[end + 1..];
             } else if length > 0 {
@@ -209,9 +212,12 @@ pub(crate) fn assignments(text: &str) -> Vec<(String, String)> {
     while !rest.is_empty() {
         let (line, next) = rest.split_once('\n').unwrap_or((rest, ""));
         let start = std::mem::replace(&mut rest, next);
-        let Some((name, plain)) = line.split_once('=').filter(|_| !line.trim_start().starts_with('#')) else {
+        let Some((name, plain)) = line.split_once('=') else {
             continue;
         };
+        if line.trim_start().starts_with('#') {
+            continue;
+        }
         // A quoted value may go on for several lines.
         let tail = start[name.len() + 1..].trim_start_matches([' ', '\t']);
         let quoted = tail.chars().next().filter(|first| "\"'".contains(*first)).and_then(|mark| {

@@ -105,9 +105,10 @@ impl EnvoyGateway<'_> {
                 ));
             }
         }
-        let mut services =
-            gateway.services().into_iter().filter(|_| spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive));
-        if let Some(service) = services.find(|service| spec.mesh_member(service).is_some()) {
+        let is_strict = spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive);
+        if is_strict
+            && let Some(service) = gateway.services().into_iter().find(|service| spec.mesh_member(service).is_some())
+        {
             notes.push(format!(
                 "a strict mesh keeps Envoy from {service}; leave it out: mesh(exclude = [\"{service}\"])"
             ));

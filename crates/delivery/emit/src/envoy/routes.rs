@@ -25,10 +25,12 @@ impl EnvoyGateway<'_> {
         for routes in by_host.values_mut() {
             routes.sort_by_key(|route| (route.path.ends_with('*'), usize::MAX - route.path.len()));
         }
-        let https = self.ports.get(Gateway::HTTPS).filter(|_| port == Gateway::HTTP && !self.gateway.allow_http);
+        let https =
+            if port == Gateway::HTTP && !self.gateway.allow_http { self.ports.get(Gateway::HTTPS) } else { None };
         let host = |host: &&str| {
             // Envoy takes one virtual host, so that has the routes of the less specific ones, too.
-            let wildcard = host.find('.').filter(|_| !host.starts_with('*')).map(|dot| format!("*{}", &host[dot..]));
+            let wildcard =
+                if !host.starts_with('*') { host.find('.').map(|dot| format!("*{}", &host[dot..])) } else { None };
             let hosts = [Some(*host), wildcard.as_deref(), (!host.is_empty()).then_some("")];
             let refusal =
                 |regex| json!({"match": {"safe_regex": {"regex": regex}}, "direct_response": {"status": 400}});

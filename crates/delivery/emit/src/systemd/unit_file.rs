@@ -62,7 +62,9 @@ pub(super) fn text(
         word::assignment(&mut out, name, value);
         out.push('\n');
     }
-    if let Some(user) = unit.user.as_ref().filter(|_| !is_container) {
+    if let Some(user) = unit.user.as_ref()
+        && !is_container
+    {
         let _ = writeln!(out, "User={user}");
         if !user.is_root() {
             out.push_str("NoNewPrivileges=yes\n");
@@ -141,7 +143,9 @@ fn process(
 ) -> Result<(), EmitError> {
     let unit = service.unit;
     let is_container = matches!(unit.run, Run::Container { .. });
-    if let Some(kept) = surroundings::capabilities(unit, replica.has_low_ports()).filter(|_| !is_container) {
+    if let Some(kept) = surroundings::capabilities(unit, replica.has_low_ports())
+        && !is_container
+    {
         let _ = writeln!(out, "CapabilityBoundingSet={kept}\nAmbientCapabilities={kept}");
     }
     for (setting, value) in surroundings::settings(unit) {

@@ -59,10 +59,12 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
     // a /dev only if it may keep these flags.
     mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC, None)?;
     mount_remount("/dev", MountFlags::BIND | MountFlags::RDONLY, "")?;
-    for addresses in CLOUD_METADATA_NETWORKS.iter().filter(|_| is_outside) {
-        let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();
-        if !added.is_ok_and(|status| status.success()) {
-            return Err(io::Error::other("ip (Debian: apt install iproute2) cannot hide the metadata service"));
+    if is_outside {
+        for addresses in CLOUD_METADATA_NETWORKS.iter() {
+            let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();
+            if !added.is_ok_and(|status| status.success()) {
+                return Err(io::Error::other("ip (Debian: apt install iproute2) cannot hide the metadata service"));
+            }
         }
     }
     if has_users {

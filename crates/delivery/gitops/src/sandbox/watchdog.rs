@@ -104,7 +104,10 @@ impl<'a> Watchdog<'a> {
         let mut folders: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
         let mut bytes = self.deleted_bytes();
         let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
-        while let Some(folder) = folders.pop().filter(|_| !gives_up() && !self.sandbox.stop.load(Ordering::Relaxed)) {
+        while let Some(folder) = folders.pop()
+            && !gives_up()
+            && !self.sandbox.stop.load(Ordering::Relaxed)
+        {
             let entries = match fs::read_dir(folder) {
                 // Any amount could be hidden below a path that is too long to read.
                 Err(error) if error.kind() == io::ErrorKind::InvalidFilename => return exceeded(),

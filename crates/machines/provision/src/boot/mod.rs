@@ -146,8 +146,10 @@ impl Boot {
 
         let membership = Membership::read(&self.data, &token)?;
         let course = Course::of(&seed, membership.as_ref(), (&before, &record));
-        let name =
-            membership.filter(|_| course == Course::Rejoin).map(|member| member.node).or_else(|| seed.node.clone());
+        let name = match membership {
+            Some(member) if course == Course::Rejoin => Some(member.node),
+            _ => seed.node.clone(),
+        };
         let is_new = match self.follow(course, &Seed { node: name, ..seed.clone() }, &token).await {
             Ok(is_new) => is_new,
             // The machine must come up without servers, so the new token waits for its next start.

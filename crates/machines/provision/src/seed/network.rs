@@ -67,7 +67,10 @@ impl Network {
         let is_reserved = self.address.prefix_len() + 1 < self.address.max_prefix_len()
             && [self.address.network(), self.address.broadcast()].contains(&address);
         let is_usable = self.address.contains(&address) && !is_reserved && self.gateway != Some(address);
-        let address = IpNet::new(address, self.address.prefix_len()).ok().filter(|_| is_usable)?;
+        let address = IpNet::new(address, self.address.prefix_len()).ok()?;
+        if !is_usable {
+            return None;
+        }
         Some(Self { address, ..self.clone() })
     }
 

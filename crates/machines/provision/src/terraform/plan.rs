@@ -130,8 +130,12 @@ impl Plan {
 impl Change {
     fn of(json: ResourceJson) -> Option<Self> {
         let ResourceJson { address, mode, name, index, deposed, change } = json;
-        let mut action = Action::of(&change.actions).filter(|_| mode == "managed")?;
-        let machine = index.as_str().filter(|_| deposed.is_none()).and_then(|key| MachineAddress::parse(&name, key));
+        let mut action = Action::of(&change.actions)?;
+        if mode != "managed" {
+            return None;
+        }
+        let machine =
+            if deposed.is_none() { index.as_str().and_then(|key| MachineAddress::parse(&name, key)) } else { None };
         let arguments: BTreeSet<String> = match action {
             Action::Replace => {
                 change.replace_paths.iter().filter_map(|path| Some(path.first()?.as_str()?.into())).collect()

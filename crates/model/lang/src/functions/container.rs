@@ -98,7 +98,7 @@ pub(crate) static DOCKERFILE: Function = Function {
         let file = call.field("file", |arg| file_beside(arg, &from));
         let target = call.field("target", |arg| arg.text());
         let args = call.field_or("args", Vec::new(), |arg| arg.entries(|_, value| value.text()));
-        let context = context.filter(|_| call.broken.is_empty());
+        let context = call.if_valid(context);
         let built = context.map(|context| Dockerfile { context, file, target, args: args.into_iter().collect() });
         Outcome::component(built.map(|built| Component::Image(Image::Dockerfile(built))))
     },
@@ -156,7 +156,10 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
             call.field(name, |arg| arg.refuse::<()>(format!("{name} is for a virtual machine"), help.to_owned()));
         }
     }
-    let (image, command) = image.filter(|_| call.broken.is_empty())?;
+    let (image, command) = image?;
+    if !call.broken.is_empty() {
+        return None;
+    }
     Some(Box::new(Container {
         command: own_command.unwrap_or(command),
         entrypoint,

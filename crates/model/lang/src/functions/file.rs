@@ -42,12 +42,16 @@ pub(crate) static FILE: Function = Function {
         });
         let reload = call.field("reload", reload);
         let whole = call.broken.is_empty();
-        let file = path.zip(content).filter(|_| whole).map(|(path, content)| {
-            let mut file = ConfigFile { content, mode: FileMode::DEFAULT, reload };
-            let usual = if file.secrets().is_empty() { FileMode::DEFAULT } else { FileMode::SECRET };
-            file.mode = mode.unwrap_or(usual);
-            Component::File(path, Box::new(file))
-        });
+        let file = if whole {
+            path.zip(content).map(|(path, content)| {
+                let mut file = ConfigFile { content, mode: FileMode::DEFAULT, reload };
+                let usual = if file.secrets().is_empty() { FileMode::DEFAULT } else { FileMode::SECRET };
+                file.mode = mode.unwrap_or(usual);
+                Component::File(path, Box::new(file))
+            })
+        } else {
+            None
+        };
         Outcome::component(file)
     },
 };
@@ -105,7 +109,7 @@ pub(crate) static SIGNAL: Function = Function {
     call: |call| {
         let signal = call.field("name", |arg| arg.choice(&StopSignal::ALL));
         let to = call.field("to", |arg| arg.choice(&StopTarget::ALL));
-        let signal = signal.filter(|_| call.broken.is_empty());
+        let signal = call.if_valid(signal);
         Outcome::component(signal.map(|signal| Component::Signal(signal, to)))
     },
 };

@@ -129,7 +129,7 @@ pub(crate) static ACME: Function = Function {
         let email = call.field("email", |arg| arg.text());
         let challenge = call.field_or("challenge", AcmeChallenge::Http, challenge);
         let directory = call.field_or("directory", Acme::LETS_ENCRYPT.into(), |arg| arg.text());
-        let acme = email.filter(|_| call.broken.is_empty()).map(|email| Acme { email, directory, challenge });
+        let acme = call.if_valid(email).map(|email| Acme { email, directory, challenge });
         Outcome::component(acme.map(Component::Acme))
     },
 };
@@ -159,7 +159,9 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
         [(Gateway::HTTP, 80, has_routes), (Gateway::HTTPS, 443, has_routes && gateway.tls.is_some())]
     {
         let port = call.field_or(name, Port::Tcp(usual), tcp_port);
-        ports.extend(Name::new(name).ok().filter(|_| is_used).map(|name| (name, port)));
+        if is_used {
+            ports.extend(Name::new(name).ok().map(|name| (name, port)));
+        }
     }
     (gateway, ports)
 }

@@ -154,6 +154,6 @@ fn health<'v>(call: &mut Call<'_, 'v>, probe: Option<Probe>) -> Outcome<'v> {
     let timeout = call.field_or("timeout", Health::default_timeout(), |arg| arg.millis());
     let threshold = call.field_or("threshold", Health::default_threshold(), |arg| arg.whole(1, 1_000));
     let grace = call.field_or("grace", Health::default_grace(), |arg| arg.millis());
-    let probe = probe.filter(|_| call.broken.is_empty());
+    let probe = call.if_valid(probe);
     Outcome::component(probe.map(|probe| Component::Health(Health { probe, interval, timeout, threshold, grace })))
 }

@@ -107,7 +107,7 @@ pub(crate) static CRON: Function = Function {
     call: |call| {
         let cron = call.field("pattern", |arg| arg.text());
         let timezone = call.field_or("timezone", Schedule::utc(), |arg| arg.text());
-        let cron = cron.filter(|_| call.broken.is_empty());
+        let cron = call.if_valid(cron);
         Outcome::component(cron.map(|cron| Component::Schedule(Schedule { cron, timezone })))
     },
 };

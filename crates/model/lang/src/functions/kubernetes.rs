@@ -42,9 +42,7 @@ pub(crate) static KUBERNETES: Function = Function {
             call.require("ca_hash");
         }
         let credentials = token.zip(ca_hash).map(|(token, ca_hash)| WorkerCredentials { token, ca_hash });
-        let role = endpoint
-            .filter(|_| call.broken.is_empty())
-            .map(|endpoint| KubernetesRole::Worker { endpoint, credentials });
+        let role = call.if_valid(endpoint).map(|endpoint| KubernetesRole::Worker { endpoint, credentials });
         Outcome::component(role.map(|role| Component::Kubernetes(role, None)))
     },
 };

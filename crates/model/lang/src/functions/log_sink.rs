@@ -125,7 +125,7 @@ pub(super) fn endpoint(call: &mut Call<'_, '_>) -> Option<HttpEndpoint> {
 }
 
 fn sink<'v>(call: &Call<'_, 'v>, target: Option<SinkTarget>) -> Outcome<'v> {
-    Outcome::component(target.filter(|_| call.broken.is_empty()).map(Component::LogSink))
+    Outcome::component(call.if_valid(target).map(Component::LogSink))
 }
 
 /// Reads the argument `to`.

@@ -177,7 +177,9 @@ fn pool<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     }
     let machine = Machine { base, ..machine(call, size) };
     let of_nodes = ["resources", "reserve", "ports"].into_iter().find(|name| call.has(name));
-    if let Some(parameter) = of_nodes.or(wsl.as_ref().map(|_| "machine")).filter(|_| role.is_some()) {
+    if let Some(parameter) = of_nodes.or(wsl.as_ref().map(|_| "machine"))
+        && role.is_some()
+    {
         let message = format!("this {parameter} = is for nodes of Icefield, and the pool serves Kubernetes");
         call.session.report(Report::new(call.location(call.step(parameter)), message));
     }

@@ -38,7 +38,7 @@ pub(crate) static FOLDER: Function = Function {
             }
         });
         let exclude = call.field_or("exclude", Vec::new(), |arg| arg.items(|item| item.text()));
-        let path = path.filter(|_| call.broken.is_empty());
+        let path = call.if_valid(path);
         Outcome::component(path.map(|path| Component::Package(Package::Folder { path, exclude })))
     },
 };
@@ -65,7 +65,7 @@ pub(crate) static FETCH: Function = Function {
     call: |call| {
         let url = call.field("url", |arg| arg.text());
         let sha256 = call.field("sha256", |arg| arg.text());
-        let url = url.filter(|_| call.broken.is_empty());
+        let url = call.if_valid(url);
         Outcome::component(url.map(|url| Component::Package(Package::Download { url, sha256 })))
     },
 };

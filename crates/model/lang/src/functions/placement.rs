@@ -107,7 +107,7 @@ pub(crate) static BALANCE: Function = Function {
             _ => arg.amount(),
         });
         let weight = call.field_or("weight", 1, weight);
-        let parts = resource.zip(with).zip(amount).filter(|_| call.broken.is_empty());
+        let parts = call.if_valid(resource.zip(with).zip(amount));
         Outcome::component(
             parts.map(|((resource, with), amount)| Component::Balance(Balance { resource, with, amount, weight })),
         )

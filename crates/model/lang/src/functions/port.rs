@@ -29,7 +29,7 @@ pub(crate) static FIXED: Function = Function {
     call: |call| {
         let port = call.field("port", number);
         let kind = call.field("protocol", |arg| arg.choice(&PROTOCOLS));
-        let port = port.filter(|_| call.broken.is_empty());
+        let port = call.if_valid(port);
         Outcome::component(port.map(|port| Component::Port(kind.unwrap_or(Port::Fixed)(port))))
     },
 };

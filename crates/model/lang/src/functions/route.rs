@@ -80,7 +80,7 @@ pub(crate) static ROUTE: Function = Function {
             Some((name, port)) => stream(call, to, clients).map(|route| AnyRoute::Stream { name, port, route }),
             None => Some(AnyRoute::Http(Box::new(with_options(call, Route { clients, ..Route::new(&pattern, to) })))),
         });
-        Outcome::component(route.filter(|_| call.broken.is_empty()).map(Component::Route))
+        Outcome::component(call.if_valid(route).map(Component::Route))
     },
 };
 

@@ -24,7 +24,7 @@ pub(crate) static PREFER: Function = Function {
         let label = call.field("label", |arg| arg.text());
         let value = call.field("value", |arg| arg.text());
         let weight = call.field_or("weight", 1, |arg| arg.whole(-100, 100));
-        let named = label.zip(value).filter(|_| call.broken.is_empty());
+        let named = call.if_valid(label.zip(value));
         Outcome::component(named.map(|(label, value)| Component::Prefer(Prefer { label, value, weight })))
     },
 };
@@ -60,7 +60,7 @@ pub(crate) static SPREAD: Function = Function {
         let max_skew = call.field("max_skew", |arg| arg.whole(1, most));
         let min_domains = call.field("min_domains", |arg| arg.whole(1, most));
         let weight = call.field("weight", |arg| arg.whole(0, i64::from(Spread::MAX_WEIGHT)));
-        let label = label.filter(|_| call.broken.is_empty());
+        let label = call.if_valid(label);
         Outcome::component(label.map(|label| Component::Spread(Spread { label, max, max_skew, min_domains, weight })))
     },
 };
@@ -78,7 +78,7 @@ pub(crate) static NEAR: Function = Function {
     call: |call| {
         let service = call.field("service", |arg| arg.service_name());
         let label = call.field_or("label", Affinity::same_node(), |arg| arg.text());
-        let service = service.filter(|_| call.broken.is_empty());
+        let service = call.if_valid(service);
         Outcome::component(service.map(|service| Component::Affinity(Affinity { service, label })))
     },
 };

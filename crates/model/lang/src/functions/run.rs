@@ -30,7 +30,7 @@ pub(crate) static EXEC: Function = Function {
     call: |call| {
         let command = call.field("command", command);
         let package = call.field("package", package::package);
-        let command = command.filter(|_| call.broken.is_empty());
+        let command = call.if_valid(command);
         Outcome::component(command.map(|command| {
             Component::Run(match package {
                 Some(package) => Run::Package { package, command },

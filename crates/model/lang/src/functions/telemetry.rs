@@ -135,7 +135,7 @@ pub(crate) static EMAIL: Function = Function {
 
 /// Returns a component unless one of its arguments was invalid.
 fn whole<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
-    Outcome::component(component.filter(|_| call.broken.is_empty()))
+    Outcome::component(call.if_valid(component))
 }
 
 fn texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {

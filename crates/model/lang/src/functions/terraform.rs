@@ -59,7 +59,9 @@ fn declare<'v>(call: &mut Call<'_, 'v>, is_data: bool) -> Outcome<'v> {
     let (Some(kind), Some(name)) = (kind, name) else { return Outcome::Invalid };
     let address = Address { is_data, kind, name };
     let mut declarations = call.session.declarations.borrow_mut();
-    if let Some(settings) = settings.filter(|_| declarations.count(call)) {
+    if let Some(settings) = settings
+        && declarations.count(call)
+    {
         let declared = &mut declarations.infrastructure;
         declared.note(Subject::Resource(declared.all.resources.len()), call);
         declared.all.resources.push(Resource { address: address.clone(), settings });
@@ -146,7 +148,9 @@ pub(crate) static PROVIDER: Function = Function {
         let source = call.field("source", |arg| arg.text());
         let version = call.field("version", |arg| arg.text());
         let mut declarations = call.session.declarations.borrow_mut();
-        if let Some(name) = name.filter(|_| declarations.count(call)) {
+        if let Some(name) = name
+            && declarations.count(call)
+        {
             let declared = &mut declarations.infrastructure;
             declared.note(Subject::Provider(declared.all.providers.len()), call);
             declared.all.providers.push(Provider { name, source, version, settings });

@@ -57,7 +57,7 @@ pub(crate) static NFS: Function = Function {
         let path = call.field("path", |arg| arg.text());
         let options = call.field_or("options", String::new(), |arg| arg.text());
         let shared = call.field_or("shared", false, |arg| arg.flag());
-        let given = server.zip(path).filter(|_| call.broken.is_empty());
+        let given = call.if_valid(server.zip(path));
         volume_of(given.map(|(server, path)| VolumeSource::Nfs { server, path, options, shared }))
     },
 };
@@ -78,7 +78,7 @@ pub(crate) static RBD: Function = Function {
         let pool = call.field("pool", |arg| arg.text());
         let image = call.field("image", |arg| arg.text());
         let filesystem = call.field_or("filesystem", VolumeSource::ext4(), |arg| arg.text());
-        let given = pool.zip(image).filter(|_| call.broken.is_empty());
+        let given = call.if_valid(pool.zip(image));
         volume_of(given.map(|(pool, image)| VolumeSource::Rbd { pool, image, filesystem }))
     },
 };

@@ -45,9 +45,11 @@ impl Check<'_> {
         }
         for (port, stream) in &gateway.streams {
             let at = format!("{path}.routes");
-            match service.unit.ports.get(port).filter(|_| ![Gateway::HTTP, Gateway::HTTPS].contains(&port.as_str())) {
-                Some(own) => self.backends(&at, &stream.to, matches!(own, Port::Udp(_))),
-                None => {
+            match service.unit.ports.get(port) {
+                Some(own) if ![Gateway::HTTP, Gateway::HTTPS].contains(&port.as_str()) => {
+                    self.backends(&at, &stream.to, matches!(own, Port::Udp(_)))
+                }
+                _ => {
                     self.report(&at, format!("the gateway has no port {port} for a route"));
                 }
             }
@@ -74,7 +76,8 @@ impl Check<'_> {
             self.report(at, format!("{:?} is not a path of a route", route.path)).help =
                 Some("write one path like \"/robots.txt\", or all below one like \"/api/*\"".into());
         } else if let Some(strip) = &route.strip {
-            let rest = route.path.strip_prefix(strip.as_str()).filter(|_| !strip.is_empty() && !strip.contains('*'));
+            let rest =
+                if !strip.is_empty() && !strip.contains('*') { route.path.strip_prefix(strip.as_str()) } else { None };
             if !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
                 self.report(at, format!("strip = {strip:?} is not the first parts of the path {}", route.path)).help =
                     prefix.filter(|prefix| !prefix.is_empty()).map(|prefix| format!("write strip = {prefix:?}"));

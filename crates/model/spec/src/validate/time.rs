@@ -90,8 +90,8 @@ impl Check<'_> {
     pub(super) fn clock_condition(&mut self, path: &str, condition: &Condition) {
         let at = format!("{path}.require");
         let is_plain = *condition == Condition { at_most: condition.at_most, ..Condition::default() };
-        let Some(most) = condition.at_most.filter(|_| is_plain).and_then(|most| most.try_into().ok()).map(Nanos::new)
-        else {
+        let most = if is_plain { condition.at_most } else { None };
+        let Some(most) = most.and_then(|most| most.try_into().ok()).map(Nanos::new) else {
             self.report(at, "a clock can only be required as \"clock\": at_most(\"1ms\")");
             return;
         };

@@ -13,7 +13,10 @@ impl Check<'_> {
         for (name, volume) in &unit.volumes {
             let at = format!("{path}.volumes.{name}");
             self.source(&at, volume);
-            let Some(size) = volume.size.filter(|_| volume.source.is_host()) else { continue };
+            let Some(size) = volume.size else { continue };
+            if !volume.source.is_host() {
+                continue;
+            }
             if size == Bytes::default() {
                 self.report(at, "a volume of size 0 holds nothing");
             } else if size < LEAST_SIZE {
@@ -67,7 +70,10 @@ impl Check<'_> {
     /// Reports a volume that only one replica may use, in a service that can have several replicas.
     pub(super) fn exclusive_volumes(&mut self, path: &str, service: &Service) {
         let exclusive = service.unit.volumes.iter().find(|(_, volume)| volume.source.is_exclusive());
-        let Some((name, _)) = exclusive.filter(|_| service.daemon || service.replicas > 1) else { return };
+        let Some((name, _)) = exclusive else { return };
+        if !service.daemon && service.replicas <= 1 {
+            return;
+        }
         let message = format!("only one replica can have the volume {:?}", name.as_str());
         self.report(format!("{path}.volumes.{name}"), message).help =
             Some("let the service have one replica; an nfs() that all may have at once is shared = True".into());

@@ -35,7 +35,10 @@ impl Users {
 
     fn find(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let (scheme, login) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-        let login = BASE64.decode(login.trim().as_bytes()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let login = BASE64.decode(login.trim().as_bytes()).ok()?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
         self.0.get(&blake3::hash(&login)).cloned()
     }
 }

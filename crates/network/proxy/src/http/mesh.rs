@@ -77,8 +77,10 @@ pub(super) async fn answer(
 /// Makes the request for the next hop. With `keeps_copy`, a short body can be sent again.
 fn rewrite(request: Request<Inflow>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Refusal> {
     let (mut head, body) = request.into_parts();
-    let target =
-        head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned().ok_or(Refusal::Malformed)?;
+    if head.method == Method::CONNECT {
+        return Err(Refusal::Malformed);
+    }
+    let target = head.uri.path_and_query().cloned().ok_or(Refusal::Malformed)?;
     headers::remove_hop_by_hop_of_request(&mut head.headers);
     if let Some(authority) = head.uri.authority() {
         headers::set(&mut head.headers, HOST, authority.as_str());

@@ -78,8 +78,8 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
     let length = response.body().size_hint().exact();
     if response.status() == StatusCode::NO_CONTENT || response.status().is_informational() {
         response.headers_mut().remove(CONTENT_LENGTH);
-    } else if let Some(length) =
-        length.filter(|_| is_fixed || !has_no_body && response.headers().contains_key(CONTENT_LENGTH))
+    } else if let Some(length) = length
+        && (is_fixed || !has_no_body && response.headers().contains_key(CONTENT_LENGTH))
     {
         headers::set(response.headers_mut(), CONTENT_LENGTH, length);
     }
@@ -142,8 +142,10 @@ impl Exchange {
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
             let stream =
                 self.connection.proxy.streams.take_of_part(self.connection.slot.address, &table.gateway, parts);
-            self.stream =
-                Some(stream.filter(|_| !self.connection.is_abusive()).ok_or(Refusal::TooMany(Duration::ZERO))?);
+            if stream.is_none() || self.connection.is_abusive() {
+                return Err(Refusal::TooMany(Duration::ZERO));
+            }
+            self.stream = stream;
         }
         if headers::has_unknown_coding(request.headers()) {
             return Err(Refusal::Malformed);
@@ -151,8 +153,10 @@ impl Exchange {
         if !matches!(self.connection.role, Role::Gateway) {
             return mesh::answer(&self.connection, table, request).await;
         }
-        let authority =
-            self.authority.as_ref().filter(|_| request.method() != Method::CONNECT).ok_or(Refusal::Malformed)?;
+        if request.method() == Method::CONNECT {
+            return Err(Refusal::Malformed);
+        }
+        let authority = self.authority.as_ref().ok_or(Refusal::Malformed)?;
         let host = target::host(authority);
         let path = request.uri().path();
         if let Some(answer) =
@@ -165,8 +169,9 @@ impl Exchange {
         if lenient != path && !table.find(&host, &lenient).is_some_and(|other| Arc::ptr_eq(other, &rule)) {
             return Err(Refusal::Malformed);
         }
-        if let Some(port) =
-            self.connection.proxy.https_port.filter(|_| !self.client.is_secure && !table.gateway.allow_http)
+        if let Some(port) = self.connection.proxy.https_port
+            && !self.client.is_secure
+            && !table.gateway.allow_http
         {
             let port = if port == 443 { String::new() } else { format!(":{port}") };
             return Ok(redirect(308, format!("https://{host}{port}{}", path_and_query(request.uri()))));

@@ -91,11 +91,10 @@ impl Upstream<'_> {
         let is_granted = response.status().is_informational() && headers::is_websocket(response.headers());
         headers::remove_hop_by_hop(response.headers_mut());
         if response.status().is_informational() {
-            open_websocket(
-                Arc::clone(connection),
-                *websocket.filter(|_| is_granted).ok_or(Refusal::BadAnswer)?,
-                &mut response,
-            );
+            if !is_granted {
+                return Err(Refusal::BadAnswer);
+            }
+            open_websocket(Arc::clone(connection), *websocket.ok_or(Refusal::BadAnswer)?, &mut response);
             headers::mark_websocket(response.headers_mut());
         }
         Ok(response)
@@ -162,11 +161,18 @@ impl Upstream<'_> {
                     if upload.and_then(fault_of_client).is_none() {
                         self.balancer.add_failure(replica, now - start, now);
                     }
-                    (copy().filter(|_| is_safe && replica.record.lock().take_retry(now)), Refusal::BadAnswer)
+                    let again = match copy() {
+                        Some(body) if is_safe && replica.record.lock().take_retry(now) => Some(body),
+                        _ => None,
+                    };
+                    (again, Refusal::BadAnswer)
                 }
             };
             tried.push(replica.address);
-            *request.body_mut() = again.filter(|_| tried.len() < ATTEMPTS).ok_or(refusal)?;
+            if tried.len() >= ATTEMPTS {
+                return Err(refusal);
+            }
+            *request.body_mut() = again.ok_or(refusal)?;
             deadline::shorten(request.headers_mut(), now - start);
         }
     }

@@ -45,7 +45,8 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
 /// Returns the service of which `condition` is true, unless it is true of several.
 fn only(identities: &Identities, condition: impl Fn(&Identity) -> bool) -> Option<Arc<Identity>> {
     let mut found = identities.all.values().filter(|identity| condition(identity));
-    found.next().filter(|_| found.next().is_none()).cloned()
+    let first = found.next()?;
+    found.next().is_none().then(|| first.clone())
 }
 
 fn by_socket(identities: &Identities, own: SocketAddrV4, peer: SocketAddrV4) -> Option<Arc<Identity>> {

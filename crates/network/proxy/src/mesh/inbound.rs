@@ -93,7 +93,7 @@ impl InboundCall {
     /// Returns the replica that is called; `None` if it is gone, and its port may be another service's by now.
     pub(crate) fn replica<'m>(&self, mesh: &'m MeshTable) -> Option<&'m Balancer> {
         let has_port = mesh.identity(&self.service)?.local.ports.get(&self.number) == Some(&self.port);
-        mesh.own_replicas.get(&self.number).filter(|_| has_port)
+        if has_port { mesh.own_replicas.get(&self.number) } else { None }
     }
 
     /// True if a request may pass. `lenient` is its path as the most lenient server reads it, if that is unambiguous.

@@ -85,7 +85,7 @@ impl MeshTable {
                 let all = directory.candidates(&backend, true);
                 let single = all.iter().map(|(index, one)| (addresses.of(*index), Arc::clone(&one.replica))).collect();
                 let all = all.into_iter().map(|(_, one)| one).collect();
-                let any = Balancer::preferring(own_node.filter(|_| addresses.prefers_own_node), all);
+                let any = Balancer::preferring(if addresses.prefers_own_node { own_node } else { None }, all);
                 (*number, Replicas { single, any })
             });
             (addresses.first, Target { service: service.clone(), addresses: addresses.clone(), ports: ports.collect() })
@@ -130,12 +130,14 @@ impl MeshTable {
         /// The addresses beyond those in use. A program may hear of a new replica a moment before the proxy does.
         const SPARE: u32 = 2;
         let mut all = BTreeSet::new();
-        for Target { addresses, ports, .. } in self.targets.values().filter(|_| !self.is_redirected) {
-            let first = addresses.first.to_bits();
-            for (port, replicas) in ports {
-                let used = replicas.single.keys().next_back().map_or(0, |last| last.to_bits() - first);
-                let count = if addresses.is_balanced { 0 } else { (used + SPARE).min(addresses.replicas) };
-                all.extend((first..=first + count).map(|address| SocketAddrV4::new(address.into(), *port)));
+        if !self.is_redirected {
+            for Target { addresses, ports, .. } in self.targets.values() {
+                let first = addresses.first.to_bits();
+                for (port, replicas) in ports {
+                    let used = replicas.single.keys().next_back().map_or(0, |last| last.to_bits() - first);
+                    let count = if addresses.is_balanced { 0 } else { (used + SPARE).min(addresses.replicas) };
+                    all.extend((first..=first + count).map(|address| SocketAddrV4::new(address.into(), *port)));
+                }
             }
         }
         all

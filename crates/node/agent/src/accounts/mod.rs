@@ -62,9 +62,9 @@ impl Accounts {
     /// # Errors
     /// They cannot.
     fn check_access(&self) -> Result<(), ClosedFolder> {
-        match closed_ancestor(self.home.root()).filter(|_| matches!(self.users, ServiceUsers::Own { .. })) {
-            None => Ok(()),
-            Some(folder) => Err(ClosedFolder(folder.to_owned())),
+        match closed_ancestor(self.home.root()) {
+            Some(folder) if matches!(self.users, ServiceUsers::Own { .. }) => Err(ClosedFolder(folder.to_owned())),
+            _ => Ok(()),
         }
     }
 

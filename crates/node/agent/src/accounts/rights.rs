@@ -20,7 +20,7 @@ pub(super) fn give(
     passwd: &Passwd,
     allowed: Option<&[Privilege]>,
 ) -> Result<(), NotStarted> {
-    let allowed = allowed.filter(|_| !account.is_root());
+    let allowed = if account.is_root() { None } else { allowed };
     let allowed_groups = allowed.map(|allowed| groups(allowed, passwd));
     let number = |group: &SystemGroup| {
         let number = passwd

@@ -141,9 +141,12 @@ impl Host {
 
     /// Fetches a system from other nodes, unless it is already here. Returns true if that worked.
     async fn fetch_from_others(&self, path: &StorePath, limit: Duration) -> bool {
-        let Some(exchange) = self.exchange.as_ref().filter(|_| !Path::new(path.as_str()).exists()) else {
+        let Some(exchange) = self.exchange.as_ref() else {
             return false;
         };
+        if Path::new(path.as_str()).exists() {
+            return false;
+        }
         let Some(cache) = exchange.open(path).await else { return false };
         let fetched = self.realise(path, cache.sources(), limit).await;
         if let Err(error) = &fetched {

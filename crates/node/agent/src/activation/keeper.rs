@@ -233,7 +233,7 @@ impl Activation {
         let (machine, clock) = self.observe(&input.borrow().healthy.clone());
         if let Some(attempt) = &mut self.attempt {
             attempt.on_result(result.map_err(|error| error.to_string()), &machine, &clock);
-            self.carried_out = Some((step, attempt.tries)).filter(|_| !failed);
+            self.carried_out = if failed { None } else { Some((step, attempt.tries)) };
             self.well_since = None;
             self.last_check = None;
             if failed && attempt.step == step {

@@ -203,7 +203,9 @@ impl AgentLoop {
                     config.targets.entry(name.clone()).or_insert_with(|| addresses.clone());
                 }
             }
-            if let Some(own) = config.local.get_mut(&id.service).filter(|_| config.is_redirected) {
+            if let Some(own) = config.local.get_mut(&id.service)
+                && config.is_redirected
+            {
                 own.containers.extend(bridge_address(&run.home));
             }
         }

@@ -68,7 +68,10 @@ impl AgentLoop {
 
     /// Returns a message if the plan names a system but this agent activates none.
     fn without_activation(&self) -> Option<String> {
-        let wanted = self.generation.plan()?.nixos.as_ref().filter(|_| !self.system.is_active())?;
+        let wanted = self.generation.plan()?.nixos.as_ref()?;
+        if self.system.is_active() {
+            return None;
+        }
         Some(format!(
             "this agent activates no systems, so {} is left to others; --system-profile has it do so",
             wanted.path.short()

@@ -121,9 +121,11 @@ impl AgentLoop {
         waiting.extend(self.runs.waiting_for_terminating(plan, &self.teams));
         waiting.extend(self.runs.waiting_for_ports(plan));
         waiting.extend(self.waiting_for_volumes());
-        for id in plan.replicas.keys().filter(|_| plan.mesh.is_some()) {
-            if let Some(reason) = plan.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
-                waiting.entry(id.clone()).or_insert(reason);
+        if plan.mesh.is_some() {
+            for id in plan.replicas.keys() {
+                if let Some(reason) = plan.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
+                    waiting.entry(id.clone()).or_insert(reason);
+                }
             }
         }
         for (id, reason) in &waiting {

@@ -82,7 +82,7 @@ pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment)
             // No timer is needed: the agent is woken when the lease is renewed.
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
             let is_blocked = replica.is_down() && (waits || is_held || is_fenced);
-            let due = due(replica, unit, wanted, &state.timings).filter(|_| !is_blocked);
+            let due = if is_blocked { None } else { due(replica, unit, wanted, &state.timings) };
             next = [next, due, replica.recover(now)].into_iter().flatten().min();
         }
         actions.extend(action);
@@ -189,6 +189,7 @@ fn due(replica: &Replica, unit: Option<&Unit>, wanted: NodeTarget<'_>, timings: 
         Phase::Up { .. } if replica.drained_at().is_some() => replica.drained_at(),
         Phase::Up { checks, .. } => checks.due(unit?, timings),
         Phase::Down { .. } if replica.is_done() => None,
-        Phase::Down { due, .. } => due.filter(|_| matches!(wanted, NodeTarget::Plan(_))),
+        Phase::Down { due, .. } if matches!(wanted, NodeTarget::Plan(_)) => *due,
+        Phase::Down { .. } => None,
     }
 }

@@ -74,7 +74,7 @@ impl DriverHost {
             Some(kernel) => (HostFile::open(kernel.clone()), guests.initrd.clone().and_then(HostFile::open)),
             None => own_kernel().unzip(),
         };
-        let kernel = kernel.filter(|_| guests.initrd.is_none() || initrd.is_some());
+        let kernel = if guests.initrd.is_none() || initrd.is_some() { kernel } else { None };
         let kvm = File::options().read(true).write(true).open("/dev/kvm").and_then(|device| device.metadata());
         Self {
             home,
@@ -89,7 +89,7 @@ impl DriverHost {
             initrd,
             // The link stays valid when an upgrade replaces the file.
             program: HostFile::open(format!("/proc/{}/exe", std::process::id()).into()),
-            kvm: kvm.ok().filter(|_| !guests.no_kvm).map(|device| device.gid()),
+            kvm: if guests.no_kvm { None } else { kvm.ok().map(|device| device.gid()) },
         }
     }
 

@@ -58,7 +58,7 @@ impl GenerationStore {
 
     /// Returns the newest generation, unless it is in doubt.
     pub(super) fn newest(&self) -> Option<&Generation> {
-        self.newest.as_ref().filter(|_| !self.doubted)
+        if self.doubted { None } else { self.newest.as_ref() }
     }
 
     /// Puts the newest generation in doubt: it is not applied until a newer one is accepted or [`GenerationStore::trust`] is called.

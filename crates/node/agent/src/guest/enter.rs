@@ -75,7 +75,11 @@ fn become_program(
     let mut command = Command::new(name);
     if let (Some(program), Some(user)) = (&order.program, user) {
         command.env_clear().env("PATH", PATH).env("HOME", user.home).env("HOSTNAME", &order.host_name);
-        command.envs(std::env::var("TERM").ok().filter(|_| io::stdin().is_terminal()).map(|term| ("TERM", term)));
+        if io::stdin().is_terminal()
+            && let Ok(term) = std::env::var("TERM")
+        {
+            command.env("TERM", term);
+        }
         command.envs(program.image_env.iter().filter_map(|line| line.split_once('=')));
     }
     command.envs(order.variables.iter().map(|(name, value)| (name, value.as_str())));

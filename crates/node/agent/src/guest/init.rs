@@ -161,7 +161,8 @@ fn mount_root(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
 
 fn mount_within(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
     let user = ImageUser::find(&program.user)?;
-    let usual = ["/tmp", "/var/tmp"].into_iter().filter(|_| program.read_only_root);
+    let usual: &[&str] = if program.read_only_root { &["/tmp", "/var/tmp"] } else { &[] };
+    let usual = usual.iter().copied();
     for folder in usual.chain(program.tmpfs.iter().map(String::as_str)) {
         // The identity is below /run, and must stay visible.
         if folder != "/run" {

@@ -52,7 +52,7 @@ impl AddressBook {
     pub(crate) fn with(&self, wanted: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
         let range = if is_redirected { REDIRECTED } else { LOOPBACK };
         let blocks = (1 << (32 - range.prefix)) / range.block;
-        let known = |service| self.targets.get(service).filter(|_| self.is_redirected == is_redirected);
+        let known = |service| if self.is_redirected == is_redirected { self.targets.get(service) } else { None };
         let mut taken: BTreeSet<Ipv4Addr> = self.targets.values().map(|addresses| addresses.first).collect();
         let addresses = |(service, target)| {
             // A random block is unlikely to have been another service's a moment ago, or to be that of another node on this machine.
@@ -95,8 +95,8 @@ pub(crate) fn through_mesh(addresses: &MeshAddresses, endpoints: &[Endpoint]) ->
             address: addresses.of(endpoint.index).to_string(),
             ports: ports.clone().map(|(name, number)| (name.clone(), *number)).collect(),
             protocols: ports.map(|(name, _)| (name.clone(), Protocols::Tcp)).collect(),
-            zone: endpoint.zone.clone().filter(|_| chooses),
-            weight: endpoint.weight.filter(|_| chooses),
+            zone: if chooses { endpoint.zone.clone() } else { None },
+            weight: if chooses { endpoint.weight } else { None },
         }
     };
     endpoints.iter().map(replace).collect()

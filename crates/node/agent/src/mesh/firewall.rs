@@ -28,9 +28,12 @@ impl Firewall {
         // A connection needs a route before the firewall sees it, and a node need not have a default one.
         netlink::add_loopback_route(REDIRECTED.first, REDIRECTED.prefix)?;
         self.run(&rules(input, proxy))?;
-        let Some(containers) = protected_containers(&input.config).filter(|_| input.is_closed) else {
-            // The kernel may have no tables for bridges, and then there is none to delete.
-            return self.run(&deletion("bridge")).or(Ok(()));
+        let containers = match protected_containers(&input.config) {
+            Some(containers) if input.is_closed => containers,
+            _ => {
+                // The kernel may have no tables for bridges, and then there is none to delete.
+                return self.run(&deletion("bridge")).or(Ok(()));
+            }
         };
         // Packets between two containers do not leave their bridge, so the other table does not see them.
         self.run(&format!(
@@ -72,15 +75,15 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
     let divert =
         users.map(|users| format!("ip daddr {range} meta l4proto tcp dnat ip to meta skuid map {users} : {outbound}"));
     let divert = divert.unwrap_or_default();
-    let closed = config.local.values().filter(|_| is_closed);
-    let ports = set(closed.clone().flat_map(|local| local.ports.keys()).chain([&outbound])).unwrap_or_default();
+    let closed = if is_closed { config.local.values().collect() } else { Vec::new() };
+    let ports = set(closed.iter().flat_map(|local| local.ports.keys()).chain([&outbound])).unwrap_or_default();
     let mut inside = String::new();
     for local in closed {
         let Some(ports) = set(local.ports.keys()) else { continue };
         let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
-    let containers = protected_containers(config).filter(|_| is_closed);
+    let containers = if is_closed { protected_containers(config) } else { None };
     let containers = containers.map(|all| format!("ip daddr {all} {OPENS} reject with tcp reset")).unwrap_or_default();
     // The filters come before all translation of addresses, which Podman uses for the ports of containers.
     format!(

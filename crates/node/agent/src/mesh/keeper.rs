@@ -155,7 +155,9 @@ impl MeshKeeper {
         progress.state.is_configured = true;
         let is_applied =
             progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY);
-        if let Some(firewall) = input.firewall.clone().filter(|_| !is_applied) {
+        if let Some(firewall) = input.firewall.clone()
+            && !is_applied
+        {
             let own = input.clone();
             let user = user.unwrap_or(0);
             let applied = spawn_blocking(move || firewall.apply(&own, user)).await;

@@ -117,6 +117,6 @@ impl Facts {
 
     /// Returns the span of a replica that has not been healthy with its revision yet. Later restarts are no part of the apply.
     pub(crate) fn span(&self, id: &ReplicaId) -> Option<TraceParent> {
-        self.spans.get(id).copied().filter(|_| self.starting.contains_key(id))
+        if self.starting.contains_key(id) { self.spans.get(id).copied() } else { None }
     }
 }

@@ -179,7 +179,7 @@ fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap
         baselines.entry(id.clone()).or_insert_with(|| {
             // A run is numbered by the time of its start. An earlier agent has reported the requests of one that it started.
             let age = Duration::from_millis(since_1970().millis().saturating_sub(now.order.run));
-            let start = Instant::now().checked_sub(age).filter(|_| now.order.run >= began && age < REST);
+            let start = if now.order.run >= began && age < REST { Instant::now().checked_sub(age) } else { None };
             let cpu_time = start.map(|start| (0, start));
             let totals = start.map(|start| (Totals::default(), start));
             Baseline {

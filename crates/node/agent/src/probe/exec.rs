@@ -37,7 +37,7 @@ pub(super) async fn run(
     let words: Vec<OsString> =
         shim.iter().cloned().chain([limit]).chain(found).chain(rest.iter().map(Into::into)).collect();
     // A sandbox has its variables already. Outside of it, they would reach programs with the agent's privileges.
-    let variables = program.environment.iter().filter(|_| enter.is_none());
+    let variables = if enter.is_none() { program.environment.iter() } else { Default::default() };
     let variables = variables.map(|(name, value)| (format!("{HELD_BACK}{name}"), value));
     let not_run = |source| CheckFailure::NotRun { program: name.clone(), source };
     let begun = Instant::now();

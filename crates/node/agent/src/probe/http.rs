@@ -47,7 +47,8 @@ pub(super) async fn ask(
         let asked = HttpRequest { check, host, path: &path };
         let answer = request(target, &asked, authorities).await?;
         let is_redirect = check.follow && (300..400).contains(&answer.status);
-        let next = answer.location.as_deref().filter(|_| is_redirect).and_then(|location| asked.redirected(location));
+        let next =
+            if is_redirect { answer.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
         match next {
             Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.words())),
             Some(next) => path = next,

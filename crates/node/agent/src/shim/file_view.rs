@@ -209,7 +209,7 @@ fn unescaped(path: &Path) -> PathBuf {
     let mut out = Vec::with_capacity(escaped.len());
     let mut at = 0;
     while let Some(byte) = escaped.get(at) {
-        let digits = escaped.get(at + 1..at + 4).filter(|_| *byte == b'\\');
+        let digits = if *byte == b'\\' { escaped.get(at + 1..at + 4) } else { None };
         let code = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
         out.push(code.unwrap_or(*byte));
         at += if code.is_some() { 4 } else { 1 };

@@ -101,7 +101,7 @@ impl RunOrder {
 
     /// Returns the access to the replica's files. It matches the owner of the replica's folders.
     pub(crate) fn access(&self) -> Access {
-        let owner = self.account.as_ref().filter(|_| !self.folders.is_empty());
+        let owner = if self.folders.is_empty() { None } else { self.account.as_ref() };
         if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
     }
 

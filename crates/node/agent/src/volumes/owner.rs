@@ -20,7 +20,10 @@ use crate::shim::RunOrder;
 /// # Errors
 /// The owner of a path cannot be changed.
 pub(crate) async fn change_owner_of_folders(order: &RunOrder) -> Result<(), OwnerError> {
-    let Some(account) = order.account.clone().filter(|_| !order.folders.is_empty()) else { return Ok(()) };
+    let Some(account) = order.account.clone() else { return Ok(()) };
+    if order.folders.is_empty() {
+        return Ok(());
+    }
     let folders = order.folders.clone().into_iter().map(|folder| {
         let mount = order.mounts.iter().find(|mount| mount.target == folder);
         let shared = match mount.map(|mount| &mount.source) {

@@ -72,7 +72,7 @@ mod tests {
             let from = random.below(5);
             let to = random.below(5);
             let left = counts.get(from).copied().filter(|count| *count > 0);
-            let joined = counts.get(to).copied().filter(|_| from != to);
+            let joined = if from != to { counts.get(to).copied() } else { None };
             let after = histogram.skew_after(left, joined);
             histogram.change(left, joined);
             if left.is_some() {

@@ -102,8 +102,11 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     let missing =
         state.world.service(group.service).replicas.iter().filter(|replica| replica.spot.is_none()).count() as u64;
     if admitting.is_empty() {
-        for reason in reasons.iter_mut().filter(|_| missing > 1) {
-            reason.fix = format!("{}; that is for one of the {missing} replicas that need room at once", reason.fix);
+        if missing > 1 {
+            for reason in reasons.iter_mut() {
+                reason.fix =
+                    format!("{}; that is for one of the {missing} replicas that need room at once", reason.fix);
+            }
         }
         return;
     }

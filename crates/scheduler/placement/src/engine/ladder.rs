@@ -88,7 +88,7 @@ impl Ladder {
     }
 
     fn update(&mut self, state: &State, size: &Fill, node: NodeId) {
-        let after = entry(state, size, node).filter(|_| state.world.is_open(node));
+        let after = if state.world.is_open(node) { entry(state, size, node) } else { None };
         let before = std::mem::replace(&mut self.entries[node.at()], after);
         if before != after {
             if let Some(before) = before {

@@ -300,7 +300,7 @@ impl<'a> Lowering<'a> {
             }
             let tie = group.tied_to(self.state, replica.index);
             let movable = on.is_none_or(|node| tie.is_none() && group.passes_static_rules(self.state, node));
-            let tie = tie.filter(|_| movable);
+            let tie = if movable { tie } else { None };
             let runs = replica.home.is_some() && on.is_some();
             let kind = *kinds.entry((replica.group, movable, runs, tie)).or_insert_with(|| {
                 let kind = self.kind(service, &group, movable, runs, tie);

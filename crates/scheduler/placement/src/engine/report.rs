@@ -122,11 +122,13 @@ impl Report<'_> {
         // If the node no longer exists, the recorded reason is about another node, which the replica was put on and had to
         // leave in this decision.
         let exists = node.is_some_and(|node| world.node(node).host.is_some());
-        match self.departures.get(&key).filter(|_| exists) {
+        match self.departures.get(&key) {
             // The replica that took the room may have been moved since, so that others find room.
-            Some(Departure::Preempted(by)) if !self.has_arrived(*by, node) => Departure::MakesRoom.describe(world),
-            Some(departure) => departure.describe(world),
-            None => self.unavailable(before).unwrap_or_else(|| format!("{} can no longer run it", before.node)),
+            Some(Departure::Preempted(by)) if !self.has_arrived(*by, node) && exists => {
+                Departure::MakesRoom.describe(world)
+            }
+            Some(departure) if exists => departure.describe(world),
+            _ => self.unavailable(before).unwrap_or_else(|| format!("{} can no longer run it", before.node)),
         }
     }
 

@@ -64,7 +64,7 @@ impl MaxSkew {
             let named = *condition == plain && condition.any_of.as_ref().is_some_and(|values| !values.is_empty());
             !named && (domain.is_none() || condition.admits(None))
         };
-        let required = excluded.group.demand.rules.require.get(label).filter(|_| relabelled);
+        let required = if relabelled { excluded.group.demand.rules.require.get(label) } else { None };
         let never = domain.is_none() && !excluded.group.may_label(label);
         if never || required.is_some_and(unlabelled) {
             return Some(format!("drop the max_skew of spread {label}"));

@@ -43,7 +43,7 @@ impl Require {
 
     /// Returns a value of the label as a length of time, if the label is the grade of clocks.
     fn as_clock(&self, value: Option<i64>) -> Option<Nanos> {
-        value.filter(|_| self.label == CLOCK_LABEL).and_then(|nanos| nanos.try_into().ok()).map(Nanos::new)
+        if self.label == CLOCK_LABEL { value.and_then(|nanos| nanos.try_into().ok()).map(Nanos::new) } else { None }
     }
 
     fn dropped(&self) -> String {

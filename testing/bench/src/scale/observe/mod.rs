@@ -189,7 +189,10 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
         resident_mib: load.resident_mib[0] as f64,
         samples_per_second: (after.samples - before.samples) as f64 / load.seconds,
         page,
-        failures: (after.failures - before.failures, after.failure.filter(|_| after.failures > before.failures)),
+        failures: (
+            after.failures - before.failures,
+            if after.failures > before.failures { after.failure } else { None },
+        ),
     })
 }
 

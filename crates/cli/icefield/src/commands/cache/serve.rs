@@ -150,7 +150,10 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
 }
 
 fn peers(arguments: &ServeArgs, keyring: Option<&Keyring>) -> Result<Option<Peers>, CommandError> {
-    let Some(own) = arguments.name.as_ref().filter(|_| !arguments.peer.is_empty()) else { return Ok(None) };
+    let Some(own) = arguments.name.as_ref() else { return Ok(None) };
+    if arguments.peer.is_empty() {
+        return Ok(None);
+    }
     let peer = |(name, url, zone): &(Name, String, String)| {
         Ok(Peer { name: name.to_string(), zone: zone.clone(), url: connect::checked(url)? })
     };

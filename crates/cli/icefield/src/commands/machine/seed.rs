@@ -165,12 +165,11 @@ impl SeedArgs {
             ))
             .hint("for another seed, delete the folder of that machine"));
         }
-        let endpoint = pool
-            .endpoint()
-            .to_string()
-            .parse::<SocketAddr>()
-            .ok()
-            .filter(|_| infrastructure.role(name) == Role::ControlPlane);
+        let endpoint = if infrastructure.role(name) == Role::ControlPlane {
+            pool.endpoint().to_string().parse::<SocketAddr>().ok()
+        } else {
+            None
+        };
         if let Some((endpoint, own)) = endpoint.zip(self.address).filter(|(endpoint, own)| endpoint.ip() != own.addr())
         {
             let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());

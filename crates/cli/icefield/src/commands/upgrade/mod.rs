@@ -125,7 +125,8 @@ fn go_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, at_once
     let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
         done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
     let mut hints = Vec::new();
-    for wave in nodes.chunks(at_once).chain(servers.chunks(1).filter(|_| has_old_server)) {
+    let old_servers = if has_old_server { &servers[..] } else { &[] };
+    for wave in nodes.chunks(at_once).chain(old_servers.chunks(1)) {
         for (machine, result) in wave.iter().zip(trial.go_back(wave)) {
             hints.extend(
                 result.err().map(|reason| format!("look after {}, which has not gone back: {reason}", machine.name)),

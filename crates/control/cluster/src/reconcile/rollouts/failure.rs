@@ -124,9 +124,12 @@ impl RolloutView<'_> {
     /// [`Timestamp::EPOCH`] in other phases.
     fn stopped_serving(&self, replica: &ReplicaView<'_>) -> Timestamp {
         let waits = matches!(self.record.rollout.phase, RolloutPhase::Held | RolloutPhase::Switched);
-        let Some((assignment, report)) = replica.assignment.zip(replica.report).filter(|_| waits) else {
+        let Some((assignment, report)) = replica.assignment.zip(replica.report) else {
             return Timestamp::EPOCH;
         };
+        if !waits {
+            return Timestamp::EPOCH;
+        }
         let age = self.seen.age(assignment.node.as_str(), report, self.now);
         self.now - age
     }

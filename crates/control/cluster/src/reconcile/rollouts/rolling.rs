@@ -21,10 +21,10 @@ impl RolloutView<'_> {
             _ => None,
         };
         let tries = matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held);
-        match share.filter(|_| tries) {
-            Some(share) => self.canary(share),
-            None if rollout.phase != RolloutPhase::Rolling => Some(RolloutStep::Proceed),
-            None => self.forward(u32::MAX),
+        match share {
+            Some(share) if tries => self.canary(share),
+            _ if rollout.phase != RolloutPhase::Rolling => Some(RolloutStep::Proceed),
+            _ => self.forward(u32::MAX),
         }
     }
 

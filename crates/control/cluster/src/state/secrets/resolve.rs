@@ -174,9 +174,12 @@ impl State {
         part: Option<&DeclarationName>,
     ) -> Vec<MissingSecret> {
         let has_others = !namespaces.is_empty() || part.is_some() || !spec.declared_by.is_empty();
-        let Some(in_force) = self.spec.as_deref().filter(|_| has_others) else {
+        let Some(in_force) = self.spec.as_deref() else {
             return self.secrets.resolve(spec);
         };
+        if !has_others {
+            return self.secrets.resolve(spec);
+        }
         let owners = &spec.declared_by;
         let is_theirs = |name: &ServiceName, namespace: &Option<Name>| {
             let is_allowed = namespaces.is_empty() || namespace.as_ref().is_some_and(|own| namespaces.contains(own));
@@ -196,7 +199,7 @@ impl State {
             missing.extend(self.secrets.keep_or_fill(user, job.namespace.as_ref(), &mut job.unit, before));
         }
         for (name, sink) in &mut spec.log_sinks {
-            let before = in_force.log_sinks.get(name).filter(|_| is_theirs(name, &sink.namespace));
+            let before = if is_theirs(name, &sink.namespace) { in_force.log_sinks.get(name) } else { None };
             match before.filter(|before| before.secret_names() == sink.secret_names()) {
                 Some(before) => sink.secrets.clone_from(&before.secrets),
                 None => missing.extend(self.secrets.fill_sink(name, sink)),

@@ -119,14 +119,13 @@ impl Autoscaler {
             true => Some(ScaleReason::NoRoom),
             false => need.map(|need| self.reason(cause, need, service.replicas, step)),
         };
-        let change = reason.filter(|_| to != service.replicas).map(|reason| ReplicaChange {
-            service: status.name.clone(),
-            from: service.replicas,
-            to,
-            reason,
-        });
-        let note = self.note(change.as_ref().filter(|_| self.auto.recommend), now);
-        (change.filter(|_| acts), note)
+        let change = if to != service.replicas {
+            reason.map(|reason| ReplicaChange { service: status.name.clone(), from: service.replicas, to, reason })
+        } else {
+            None
+        };
+        let note = self.note(if self.auto.recommend { change.as_ref() } else { None }, now);
+        (if acts { change } else { None }, note)
     }
 
     fn reason(&self, cause: Cause, need: Need, replicas: u32, step: u32) -> ScaleReason {

@@ -59,7 +59,7 @@ pub(super) fn decide(
         let measured = (row, problems.contains_key(&status.name));
         let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), measured);
         decided.changes.extend(change);
-        let note = note.filter(|_| decided.notes.len() < NOTES);
+        let note = if decided.notes.len() < NOTES { note } else { None };
         decided.notes.extend(note.map(|note| (EventKind::Scale, format!("service {}", status.name), note)));
     }
     decided

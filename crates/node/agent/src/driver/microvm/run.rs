@@ -149,11 +149,13 @@ impl RunningMachine {
             let messages = monitor.console.take_messages();
             let mut end = None;
             // A guest with a system of its own has no program that could end.
-            for message in messages.iter().filter(|_| self.machine.ready.is_none()) {
-                match serde_json::from_str(message) {
-                    Ok(GuestMessage::Ready) => is_ready = true,
-                    Ok(message) => end = end.or(message.outcome(memory)),
-                    Err(_) => {}
+            if self.machine.ready.is_none() {
+                for message in messages.iter() {
+                    match serde_json::from_str(message) {
+                        Ok(GuestMessage::Ready) => is_ready = true,
+                        Ok(message) => end = end.or(message.outcome(memory)),
+                        Err(_) => {}
+                    }
                 }
             }
             if is_ready && !self.is_ready {

@@ -107,7 +107,9 @@ impl<W: Write> Console<W> {
     }
 
     fn look_for_wanted(&mut self) {
-        if let Some(wanted) = self.wanted.as_ref().filter(|_| !self.has_wanted) {
+        if let Some(wanted) = self.wanted.as_ref()
+            && !self.has_wanted
+        {
             self.has_wanted = String::from_utf8_lossy(&self.line).contains(wanted);
         }
     }

@@ -51,7 +51,7 @@ impl Podman {
     pub(crate) fn open(host: &DriverHost) -> io::Result<Self> {
         let program = host.tool("podman")?;
         // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
-        let runtime = host.tool("runc").ok().filter(|_| has_version_1());
+        let runtime = if has_version_1() { host.tool("runc").ok() } else { None };
         let path = host.tool_path.clone();
         let home = host.base_env.get("HOME").cloned();
         let podman = match Self::find(&host.home) {

@@ -11,7 +11,10 @@ pub(crate) fn breaches(before: &Fleet, after: &Fleet) -> Vec<String> {
     let mut found = Vec::new();
     for (id, at) in after.placement.iter() {
         let stayed = before.placement.get(&id).is_some_and(|old| old.node == at.node);
-        let Some(demand) = demand_of(after, &id).filter(|_| !stayed) else { continue };
+        let Some(demand) = demand_of(after, &id) else { continue };
+        if stayed {
+            continue;
+        }
         found.extend(over_quota(after, &id, demand));
         found.extend(ahead(after, &id, &at.node));
         found.extend(astray(after, &id, &at.node));

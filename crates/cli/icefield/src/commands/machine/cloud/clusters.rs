@@ -194,7 +194,9 @@ impl<'a> Clusters<'a> {
         }
         for (kubeconfig, (all, serving)) in workers {
             let kubectl = Kubectl { kubeconfig };
-            if let Some(error) = kubectl.drain(&serving, timeout.duration()).err().filter(|_| !force) {
+            if let Some(error) = kubectl.drain(&serving, timeout.duration()).err()
+                && !force
+            {
                 let _ = kubectl.uncordon(&serving);
                 return Err(kept(CommandError::caused_by(format!("cannot drain {}", names(&serving)), &error)));
             }
@@ -210,7 +212,9 @@ impl<'a> Clusters<'a> {
         let before = self.nodes(&client)?;
         let drained = self.runtime.block_on(drain(&client, &nodes, timeout, force)).map_err(kept);
         // A volume may have come to one of them since the plan was made.
-        if let Some(error) = drained.and_then(|()| self.check_data(&machines)).err().filter(|_| !force) {
+        if let Some(error) = drained.and_then(|()| self.check_data(&machines)).err()
+            && !force
+        {
             for node in
                 nodes.iter().filter_map(|node| before.get(node)).filter(|node| node.state != NodeState::Draining)
             {

@@ -58,7 +58,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &Standings
         let _ = writeln!(text, "{} {name}{times}{}", sign(action), effect(action, arguments));
     }
     for ((action, pool, arguments), all) in machines {
-        let kind = project.file.infrastructure.pools.get(pool).filter(|_| action == Action::Create);
+        let kind = if action == Action::Create { project.file.infrastructure.pools.get(pool) } else { None };
         let kind = kind.map(|pool| format!(" of {}", pool.machine.kind())).unwrap_or_default();
         let serves = |machine: &&MachineAddress| standings.get(&machine.node) != Some(&Standing::Absent);
         let care = match all[0].role {
